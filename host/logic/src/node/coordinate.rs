@@ -7,9 +7,8 @@ use super::{JobFor, Kind, Node, Op, Step, Waiter};
 use crate::batch::BatchOp;
 use crate::cluster::Keyspace;
 use crate::event::{Apply, Deed, Effect};
-use crate::get;
-use crate::id::{Dot, Key, KeyspaceId, NodeId};
-use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use crate::id::{Dot, KeyspaceId, NodeId};
+use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::port::Policy;
 use crate::put::{self, Seats, WriteOp};
 use crate::receipt::ReceiptId;
@@ -104,54 +103,6 @@ impl Node {
             if let Err(error) = self.start(step, item, request) {
                 self.reply(step, item, Err(error));
             }
-        }
-    }
-
-    fn start_read(
-        &mut self,
-        step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
-        key: Key,
-        quorum: (Option<u8>, Option<u8>),
-    ) -> Result<(), OpError> {
-        let op = self.read_op(key, quorum)?.began((step.now.mono_us, self.state.epoch));
-        self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(op) });
-        Ok(())
-    }
-
-    pub(super) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
-        let Kind::Read(read) = &op.kind else { return };
-        let (key, asks): (Key, Vec<_>) = (read.key.clone(), read.unanswered().collect());
-        let tag = self.tag();
-        self.insert(tag, op);
-        self.hedges.insert((step.now.mono_us + self.hedge_after_us(), tag));
-        for (owner, want) in asks {
-            self.read_from(step, tag, owner, key.clone(), want);
-        }
-    }
-
-    /// How long a read waits before it asks everybody, microseconds: what 99 of 100 recent ones took, within bounds.
-    ///
-    /// Reads that asked everybody count as long as they took, so an owner that never answers in time moves the figure
-    /// up to its bound, and no further.
-    #[must_use]
-    pub fn hedge_after_us(&self) -> u64 {
-        let (least, most) = (self.limits.hedge_after_min_ms * 1_000, self.limits.hedge_after_ms * 1_000);
-        self.latencies.p99_us().map_or(most, |p99| p99.max(least).min(most))
-    }
-
-    fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
-        // One that was declared dead may have been taken for an owner that holds everything, so that others can go on.
-        let dead = !self.state.has_living(self.me);
-        if owner == self.me && (dead || self.is_closed_for(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
-            self.found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
-        } else if owner == self.me {
-            self.read_here(step, tag, key, want);
-        } else {
-            let epoch = self.state.epoch;
-            let table = self.tables.of(epoch);
-            self.send(step, owner, Message::Read { tag, key, epoch, table, want });
         }
     }
 
@@ -385,57 +336,6 @@ impl Node {
         let tag = self.tag();
         self.insert(tag, taken);
         self.begin_write(step, tag);
-    }
-
-    /// An owner answered a read.
-    pub(super) fn found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
-        let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
-            // An owner of an earlier release takes the question for a read, and knows no receipts.
-            self.recalled(step, tag, owner, &WriteOutcome::Recalled(None));
-            return;
-        };
-        if *waiter == Waiter::Nobody {
-            self.found_late(step, tag, owner, outcome);
-            return;
-        }
-        if let ReadOutcome::StaleEpoch { current } = outcome {
-            // Others may still make the quorum, in the epoch that they and we are in.
-            if current > self.state.epoch {
-                self.awaiting_epoch.insert(tag, current);
-            } else {
-                self.reread(step, tag);
-            }
-            return;
-        }
-        let next = op.answered(owner, outcome, step.resolve, step.now.wall_ms);
-        let held = op.bytes();
-        if self.holds(tag, held) || matches!(next, get::Next::Done(_)) {
-            self.read_on(step, tag, next);
-        } else {
-            self.turn_away(step, tag);
-        }
-    }
-
-    fn read_on(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
-        match next {
-            get::Next::Wait => {}
-            // The table changed while it was asked.
-            get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
-            get::Next::Done(reply) => {
-                if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
-                    self.latencies.note(step.now.mono_us.saturating_sub(op.begun().0));
-                }
-                self.finish(step, tag, reply);
-            }
-            get::Next::Ask(asks) => {
-                let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
-                let key = op.key.clone();
-                for (owner, want) in asks {
-                    self.figures.records_fetched += u64::from(want == Want::Record);
-                    self.read_from(step, tag, owner, key.clone(), want);
-                }
-            }
-        }
     }
 
     /// A link is up (again): whatever is still wanted from this peer is asked again. Writes are known by their dots, so

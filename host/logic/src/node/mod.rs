@@ -25,6 +25,7 @@ mod linger;
 mod list;
 mod moves;
 mod own;
+mod read;
 mod recall;
 mod repair;
 mod scrub;

@@ -1,0 +1,180 @@
+//! Forwarded requests and their replies arrive as they were sent.
+
+use super::*;
+use mks_logic::page::Span;
+
+fn some_key() -> Key {
+    Key { keyspace: KeyspaceId(7), partition_key: "partition".into(), sort_key: "sort".into() }
+}
+
+fn some_context() -> Context {
+    (1..4).map(|counter| Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 2 * counter }).collect()
+}
+
+fn requests() -> Vec<Request> {
+    let item = |value: Option<&'static str>| Item {
+        key: some_key(),
+        value: value.map(Bytes::from),
+        context: value.map(|_| some_context()),
+        expires_ms: None,
+    };
+    let operations = [
+        Operation::Put { key: some_key(), value: "value".into() },
+        Operation::Put { key: some_key(), value: Bytes::new() },
+        Operation::Get { key: Key { sort_key: Bytes::new(), ..some_key() } },
+        Operation::Apply { key: some_key(), operation: "add 3".into() },
+        Operation::View { key: some_key(), question: Bytes::new() },
+        Operation::Delete { key: some_key() },
+        Operation::List(Listing {
+            span: Span { reverse: true, ..Span::of_sort_keys(&some_key(), 8, b"a", None) },
+            show: Show::PartitionKeys,
+            limit: 7,
+            scans: true,
+        }),
+        Operation::Batch { items: vec![item(Some("v")), item(Some("")), item(None)] },
+    ];
+    let chosen = |durability, number: u8| Request {
+        quorum: Some(number),
+        durability: Some(durability),
+        deadline_ms: Some(number.into()),
+        ttl_ms: Some(number.into()),
+        request_id: Some(number.into()),
+        context: Some(if number == 0 { Context::default() } else { some_context() }),
+        sloppy: number > 0,
+        node_confirms: Some(number),
+        retried: number > 0,
+        expires_ms: Some(number.into()),
+        ..Request::new(Operation::Delete { key: some_key() })
+    };
+    let mut requests: Vec<_> = operations.map(Request::new).into();
+    // Zero is a choice, and not the same as none.
+    requests.extend([chosen(Durability::Os, 0), chosen(Durability::Sync, u8::MAX)]);
+    requests
+}
+
+fn replies() -> Vec<Reply> {
+    let version = |value: Option<&'static str>| Version {
+        dot: Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 },
+        written: Hlc(u64::MAX),
+        epoch: Epoch(4),
+        expires_ms: 5,
+        digest: 6,
+        value: value.map(Bytes::from),
+    };
+    let refused = "2 disks are full".to_owned();
+    let mut replies = vec![
+        Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 1, context: None }),
+        Ok(Answer::Applied { written: Hlc(9), acks: 2, hints: 1, reply: None }),
+        Ok(Answer::Applied { written: Hlc(9), acks: 2, hints: 0, reply: Some("true".into()) }),
+        Ok(Answer::Viewed { answer: None }),
+        Ok(Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 }),
+        Ok(Answer::Listed {
+            found: vec![Listed {
+                key: some_key(),
+                versions: vec![version(Some("v"))],
+                context: Some(some_context()),
+                value_bytes: 1,
+            }],
+            count: 1,
+            rest: Some("".into()),
+            read_bytes: 9,
+        }),
+        Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }),
+        Ok(Answer::Viewed { answer: Some("3".into()) }),
+        Err(OpError::Type { error: TypeError::Unknown(ResolverHash([7; 32])) }),
+        Err(OpError::Type { error: TypeError::Refused("no".into()) }),
+        Err(OpError::Type { error: TypeError::Failed("it trapped".into()) }),
+        Err(OpError::Type { error: TypeError::Quarantined("words@0.1.0".into()) }),
+        Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 0, context: Some(some_context()) }),
+        Ok(Answer::Found { versions: Vec::new(), context: None }),
+        Ok(Answer::Found { versions: Vec::new(), context: Some(Context::default()) }),
+        Ok(Answer::Found {
+            versions: vec![version(Some("v")), version(Some("")), version(None)],
+            context: Some(some_context()),
+        }),
+        Ok(Answer::Batch { replies: Vec::new() }),
+        Err(OpError::Forming { joined: 1, expected: 3 }),
+        Err(OpError::NotAdmitted),
+        Err(OpError::UnknownKeyspace(KeyspaceId(8))),
+        Err(OpError::Invalid("no".into())),
+        Err(OpError::Busy { operations: 16_384 }),
+        Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 1 }),
+        Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0 }),
+        Err(OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 0, refused }),
+        Err(OpError::NoOwner),
+        Err(OpError::UnderWay),
+        Err(OpError::ContextNeeded),
+        Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
+        Err(OpError::NotNamed { refused: "its disk is full".into() }),
+    ];
+    replies.extend(MEASURED.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
+    let batch = Ok(Answer::Batch { replies: replies.iter().filter(|r| !is_batch(r)).cloned().collect() });
+    replies.push(batch);
+    replies
+}
+
+fn is_batch(reply: &Reply) -> bool {
+    matches!(reply, Ok(Answer::Batch { .. }))
+}
+
+#[test]
+fn a_request_arrives_as_it_was_sent() {
+    for request in requests() {
+        assert_eq!(decode_request(encode_request(&request)), Ok(request));
+    }
+}
+
+#[test]
+fn a_reply_arrives_as_it_was_sent() {
+    for reply in replies() {
+        assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
+    }
+}
+
+#[test]
+fn a_value_is_shared_and_not_copied() {
+    let bytes = encode_request(&requests().remove(0));
+    let Ok(Request { operation: Operation::Put { value, .. }, .. }) = decode_request(bytes.clone()) else {
+        panic!("it was a put");
+    };
+    assert!(bytes.as_ptr_range().contains(&value.as_ptr()));
+}
+
+#[test]
+fn bytes_that_were_cut_or_changed_never_panic() {
+    let requests = requests().iter().map(encode_request).collect::<Vec<_>>();
+    let replies = replies().iter().map(encode_reply).collect::<Vec<_>>();
+    for bytes in requests.iter().chain(&replies) {
+        for cut in 0..bytes.len() {
+            let _ = (decode_request(bytes.slice(..cut)), decode_reply(bytes.slice(..cut)));
+            let mut changed = bytes.to_vec();
+            changed[cut] ^= 0x55;
+            let _ = (decode_request(changed.clone().into()), decode_reply(changed.into()));
+        }
+    }
+}
+
+#[test]
+fn what_makes_no_sense_is_refused() {
+    let request = |wire: ForwardedRequest| decode_request(wire.encode_to_vec().into());
+    let delete = || ForwardedRequest {
+        operation: Some(WireOperation::Delete(PeerKey::default())),
+        ..ForwardedRequest::default()
+    };
+    assert!(request(delete()).is_ok());
+    assert!(request(ForwardedRequest::default()).is_err());
+    assert!(request(ForwardedRequest { quorum: Some(256), ..delete() }).is_err());
+    assert!(request(ForwardedRequest { durability: Some(0), ..delete() }).is_err());
+    assert!(request(ForwardedRequest { durability: Some(3), ..delete() }).is_err());
+    assert!(request(ForwardedRequest { request_id: "short".into(), ..delete() }).is_err());
+    let put = WireOperation::Put(ForwardedPut { key: None, value: Bytes::new() });
+    assert!(request(ForwardedRequest { operation: Some(put), ..delete() }).is_err());
+
+    let nested = ForwardedReply {
+        reply: Some(WireReply::Batch(ForwardedReplies {
+            replies: vec![wire_reply(&Ok(Answer::Batch { replies: Vec::new() }))],
+        })),
+    };
+    assert!(decode_reply(nested.encode_to_vec().into()).is_err());
+    assert!(decode_reply(Bytes::new()).is_err());
+}
