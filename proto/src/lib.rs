@@ -19,3 +19,6 @@ pub use status::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX, detail_of, status_of};
 
 /// The compiled form of `kv.proto` and `admin.proto`, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
+
+/// The session token that begins a session: see `ReadOptions.session`.
+pub const NEW_SESSION: &[u8] = &[1];

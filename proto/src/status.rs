@@ -101,6 +101,7 @@ mod tests {
             owners: 3,
             hints: 1,
             context: Bytes::new(),
+            session: Bytes::new(),
         };
         let status = status_of(&detail);
         assert_eq!(status.code(), Code::DeadlineExceeded);

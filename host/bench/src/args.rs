@@ -79,6 +79,9 @@ impl BenchArgs {
         if self.duration < Duration::from_millis(100) {
             return Err("--duration is less than 100ms, too short for a measurement".to_owned());
         }
+        if self.limits && self.client == Link::Ring {
+            return Err("--limits measures servers without a ring; use --client session or unary".to_owned());
+        }
         if self.distribution == Distribution::Zipfian && !(self.skew > 0.0 && self.skew <= 10.0) {
             return Err(format!("--skew is {}, but must be above 0 and at most 10", self.skew));
         }
@@ -127,6 +130,8 @@ pub(super) enum Link {
     Session,
     /// One gRPC call per operation
     Unary,
+    /// The Rust client library: pipelined, and each operation goes to an owner of its key
+    Ring,
 }
 
 /// Which keys are asked for.

@@ -21,7 +21,8 @@ use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest,
     ControlResponse, DeleteRequest, Found, Frame, GetRequest, GetResponse, Key, PeerKey, PeerMessage, PutRequest,
     RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult,
-    Version, ViewRequest, ViewResponse, Welcome, Write, WriteResponse, Written, found, written,
+    Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found,
+    written,
 };
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -276,6 +277,12 @@ impl Kv for Service {
     type ScanStream = BoxStream<'static, Result<ScanResponse, Status>>;
 
     async fn scan(&self, _: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
+        Err(Status::unimplemented("a floor node only puts and gets"))
+    }
+
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+
+    async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         Err(Status::unimplemented("a floor node only puts and gets"))
     }
 

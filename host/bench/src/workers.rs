@@ -12,17 +12,18 @@ const FILL_CONCURRENCY_MIN: u32 = 256;
 pub(super) fn spawn(load: &Load, addresses: &[String], args: &BenchArgs) -> JoinSet<()> {
     let filling = load.is_fill();
     let concurrency = if filling { args.concurrency.max(FILL_CONCURRENCY_MIN) } else { args.concurrency };
-    let nodes = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let mut workers = JoinSet::new();
+    if args.client == Link::Ring {
+        workers.spawn_local(unary::run_library(load.clone(), addresses.to_vec(), concurrency));
+        return workers;
+    }
+    let nodes = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     for (index, address) in (0..nodes).zip(addresses) {
-        let slots = concurrency / nodes + u32::from(index < concurrency % nodes);
-        if slots == 0 {
-            continue;
-        }
         let (load, address) = (load.clone(), address.clone());
-        match args.client {
-            Link::Session => drop(workers.spawn_local(session::run(load, address, slots))),
-            Link::Unary => drop(workers.spawn_local(unary::run(load, address, slots))),
+        match concurrency / nodes + u32::from(index < concurrency % nodes) {
+            0 => {}
+            slots if args.client == Link::Unary => drop(workers.spawn_local(unary::run(load, address, slots))),
+            slots => drop(workers.spawn_local(session::run(load, address, slots))),
         }
     }
     workers

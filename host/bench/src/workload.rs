@@ -100,7 +100,7 @@ impl Workload {
         };
         let key = Some(Key { keyspace: self.keyspace.clone(), partition_key: key_of(number), sort_key: Bytes::new() });
         if is_read {
-            return Some(Op::Get(GetRequest { key, options: Some(self.read) }));
+            return Some(Op::Get(GetRequest { key, options: Some(self.read.clone()) }));
         }
         let start = self.rng.random_range(0..VALUE_PLACES);
         let value = self.pool.slice(start..start + self.value_size);

@@ -90,6 +90,7 @@ impl WriteArgs {
             retried: false,
             node_confirms: self.node_confirms.unwrap_or_default(),
             expires_ms: None,
+            session: Bytes::new(),
         }
     }
 
@@ -218,7 +219,7 @@ pub(super) struct ReadArgs {
 impl ReadArgs {
     pub(super) fn options(&self) -> ReadOptions {
         let node_confirms = self.node_confirms.unwrap_or_default();
-        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms }
+        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms, session: Bytes::new() }
     }
 }
 
@@ -233,7 +234,7 @@ pub(super) struct GetArgs {
 
 pub(super) async fn get(client: &Client, args: &GetArgs, output: &Output) -> Result<(), Failure> {
     let request = GetRequest { key: Some(args.key.key()), options: Some(args.read.options()) };
-    let GetResponse { version, siblings, context } = client.get(request).await?;
+    let GetResponse { version, siblings, context, .. } = client.get(request).await?;
     let Some(version) = version else {
         remark_context(&context, output);
         return Err(Failure::NotFound);

@@ -6,6 +6,7 @@ mod failure;
 mod output;
 mod units;
 mod json_lines;
+mod state_file;
 mod signature;
 mod follow;
 mod key;
@@ -15,6 +16,7 @@ mod data;
 mod typed;
 mod batch;
 mod list;
+mod watch;
 mod export;
 mod import;
 mod moves;
@@ -34,8 +36,10 @@ pub use failure::Failure;
 
 use clap::{Args, Parser, Subcommand};
 use mks_client::Client;
+use mks_proto::NEW_SESSION;
 use mks_proto::address::CLIENT_PORT;
 use output::Output;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 const EXIT_CODES: &str = "\
@@ -72,6 +76,9 @@ pub struct Common {
     /// Print JSON for scripts instead of text
     #[arg(long, global = true)]
     pub json: bool,
+    /// Keep a session token in this file: reads then see what earlier commands with it wrote or read
+    #[arg(long, global = true, value_name = "FILE")]
+    pub session: Option<PathBuf>,
 }
 
 fn default_address() -> String {
@@ -92,6 +99,8 @@ enum Command {
     Range(list::RangeArgs),
     /// Show the keys of a keyspace, with their sizes and ages
     List(list::ListArgs),
+    /// Print the changes of a key or of a keyspace as they happen
+    Watch(watch::WatchArgs),
     /// Write the data of a keyspace to a file
     Export(export::ExportArgs),
     /// Write the keys of a file: JSON, CSV, or one that was exported
@@ -173,37 +182,50 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
     let client = Client::new(&common.addr)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from)?;
     runtime.block_on(async {
-        match command {
-            Command::Put(args) => data::put(&client, &args, output).await,
-            Command::Get(args) => data::get(&client, &args, output).await,
-            Command::Del(args) => data::delete(&client, &args, output).await,
-            Command::Range(args) => list::range(&client, &args, output).await,
-            Command::List(args) => list::list(&client, &args, output).await,
-            Command::Export(args) => export::export(&client, &args, output).await,
-            Command::Import(args) => import::import(&client, &args, output).await,
-            Command::Batch(args) => batch::batch(&client, &args, output).await,
-            Command::Apply(args) => typed::apply(&client, &args, output).await,
-            Command::View(args) => typed::view(&client, &args, output).await,
-            Command::Counter(command) => typed::counter(&client, &command, output).await,
-            Command::Set(command) => typed::set(&client, &command, output).await,
-            Command::Status => admin::status(&client, output).await,
-            Command::Ring(args) => ring::run(&client, &args, output).await,
-            Command::Node(command) => node::node(&client, &command, output).await,
-            Command::Moves(args) => moves::moves(&client, &args, output).await,
-            Command::Epoch => epoch::epoch(&client, output).await,
-            Command::Repair(args) => repair::repair(&client, &args, output).await,
-            Command::Scrub(args) => scrub::scrub(&client, &args, output).await,
-            Command::Keyspace(command) => admin::keyspace(&client, &command, output).await,
-            Command::Bench(args) => bench::bench(&client, &args, output).await,
-            Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(&client, &command, output).await,
-            Command::Start(_)
-            | Command::Config(_)
-            | Command::Keygen(_)
-            | Command::Storage(_)
-            | Command::Plugin(_)
-            | Command::BenchFloorNode(_) => Ok(()),
-        }
+        let Some(path) = &common.session else { return ask(&client, command, output).await };
+        let token = state_file::read_token(path)?.unwrap_or(NEW_SESSION.into());
+        // A file that can't be written must fail the command before it changes a key.
+        state_file::write_token(path, &token)?;
+        let client = client.session(Some(token));
+        let done = ask(&client, command, output).await;
+        state_file::write_token(path, &client.session_token().await.unwrap_or_default())?;
+        done
     })
+}
+
+/// Runs a command that talks to nodes.
+async fn ask(client: &Client, command: Command, output: &Output) -> Result<(), Failure> {
+    match command {
+        Command::Put(args) => data::put(client, &args, output).await,
+        Command::Get(args) => data::get(client, &args, output).await,
+        Command::Del(args) => data::delete(client, &args, output).await,
+        Command::Range(args) => list::range(client, &args, output).await,
+        Command::List(args) => list::list(client, &args, output).await,
+        Command::Watch(args) => watch::watch(client, &args, output).await,
+        Command::Export(args) => export::export(client, &args, output).await,
+        Command::Import(args) => import::import(client, &args, output).await,
+        Command::Batch(args) => batch::batch(client, &args, output).await,
+        Command::Apply(args) => typed::apply(client, &args, output).await,
+        Command::View(args) => typed::view(client, &args, output).await,
+        Command::Counter(command) => typed::counter(client, &command, output).await,
+        Command::Set(command) => typed::set(client, &command, output).await,
+        Command::Status => admin::status(client, output).await,
+        Command::Ring(args) => ring::run(client, &args, output).await,
+        Command::Node(command) => node::node(client, &command, output).await,
+        Command::Moves(args) => moves::moves(client, &args, output).await,
+        Command::Epoch => epoch::epoch(client, output).await,
+        Command::Repair(args) => repair::repair(client, &args, output).await,
+        Command::Scrub(args) => scrub::scrub(client, &args, output).await,
+        Command::Keyspace(command) => admin::keyspace(client, &command, output).await,
+        Command::Bench(args) => bench::bench(client, &args, output).await,
+        Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(client, &command, output).await,
+        Command::Start(_)
+        | Command::Config(_)
+        | Command::Keygen(_)
+        | Command::Storage(_)
+        | Command::Plugin(_)
+        | Command::BenchFloorNode(_) => Ok(()),
+    }
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

@@ -6,7 +6,7 @@ use crate::output::{Output, table};
 use crate::units;
 use bytes::Bytes;
 use clap::Args;
-use mks::items::{Detail, json};
+use mks::items::{Detail, json, token_text};
 use mks_client::Client;
 use mks_proto::context_text;
 use mks_proto::v1::{Item, Key, RangeRequest, ScanRequest, Show, Version};
@@ -168,7 +168,7 @@ fn print(items: &[Item], show: Show, output: &Output) -> Result<(), Failure> {
 }
 
 fn finish((count, only): (u64, bool), next: &Bytes, output: &Output) -> Result<(), Failure> {
-    let token = (!next.is_empty()).then(|| context_text::to_text(next));
+    let token = token_text(next);
     if only || output.is_json() {
         return output.result(&json!({ "count": count, "next": token }), |_| count.to_string());
     }
@@ -180,7 +180,7 @@ fn finish((count, only): (u64, bool), next: &Bytes, output: &Output) -> Result<(
 }
 
 /// Text as it is, but for what would move the cursor of a terminal; other bytes as base64.
-fn readable(bytes: &[u8]) -> String {
+pub(super) fn readable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => {
             text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()

@@ -1,19 +1,19 @@
 //! Sends requests to the first node that answers, and to the next one where that is safe.
 
-use crate::connect::{Kept, Search, addresses, innermost, is_connection_lost, is_unsent};
-use crate::error::{Attempt, Change, Error, detail_of, is_absence};
-use crate::request::Siblings;
-use crate::request_id::request_id;
+use crate::connect::{ANSWER_BYTES_MAX, Kept, Search, addresses, innermost, is_connection_lost, is_unsent, kv_client};
+use crate::error::{Attempt, Change, Error, NO_LEADER, detail_of, is_elsewhere};
+use crate::routes::{Link, Routes};
+use bytes::Bytes;
+use mks_proto::NEW_SESSION;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, CreateKeyspaceRequest, DeleteRequest, ErrorDetail,
-    GetRequest, GetResponse, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest, PutRequest,
-    ReadOptions, StatusRequest, StatusResponse, ViewRequest, ViewResponse, WriteOptions, WriteResponse,
+    CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
+    StatusRequest, StatusResponse,
 };
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::{Mutex, watch};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -24,10 +24,6 @@ const DEADLINE_SLACK: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(67);
 /// A node answers questions about itself and the cluster sooner.
 const READ_PATIENCE: Duration = Duration::from_secs(20);
-/// Answers up to this size are accepted: the results of a batch are not limited by tonic's 4 MiB.
-const ANSWER_BYTES_MAX: usize = 1 << 30;
-/// A node that is cut off from the majority gives this reason. Others may not be.
-const NO_LEADER: &str = "NO_LEADER";
 
 /// What to do when the connection breaks, or no answer comes, after the request was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,29 +39,27 @@ pub enum Retry {
 
 /// A client of one node, or of several nodes of a cluster.
 ///
-/// It connects when it is first used. Requests then use the connection to the node that answered last, until that node
-/// fails or the client is idle for 5 seconds. Clones are cheap and share the connection.
+/// [`Client::connect`] makes one that knows the ring, for programs that send many requests. [`Client::new`] makes one
+/// that uses only the given addresses, for single requests and behind proxies. Clones are cheap and share connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     addresses: Vec<String>,
-    deadline_ms: Option<u64>,
+    pub(crate) deadline_ms: Option<u64>,
     kept: Arc<Kept>,
-}
-
-/// Reasons with which a node says that it did nothing, so that another one may be asked.
-pub(crate) fn is_elsewhere(detail: &ErrorDetail) -> bool {
-    let reason = detail.reason.as_str();
-    matches!(reason, "FORMING" | "NOT_ADMITTED" | "NO_OWNER" | "CLOCK_OFF" | "BUSY" | "OWNER_REFUSED" | NO_LEADER)
+    /// What the client knows of the cluster, if it learns the ring.
+    pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
+    /// The session token. A request holds the lock until it has its answer.
+    pub(crate) session: Option<Arc<Mutex<Bytes>>>,
 }
 
 impl Client {
     /// A client of the nodes at these addresses, `HOST:PORT` each. It tries them in this order, and connects when it is
-    /// first used.
+    /// first used. It stays with the node that answered last, until that node fails or the client is idle for 5 s.
     ///
     /// # Errors
     /// When there is no address, or one of the texts is none.
     pub fn new<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
-        Ok(Self { addresses: addresses(nodes)?, deadline_ms: None, kept: Arc::default() })
+        Ok(Self { addresses: addresses(nodes)?, deadline_ms: None, kept: Arc::default(), routes: None, session: None })
     }
 
     /// Sets the deadline of reads and writes whose options have none: the node answers within it, or returns an error.
@@ -76,94 +70,27 @@ impl Client {
         self
     }
 
+    /// A clone with read-your-writes and monotonic reads. It continues the session of a token, or begins one. Requests
+    /// of one session run one after the other.
+    #[must_use]
+    pub fn session(&self, token: Option<Bytes>) -> Self {
+        let token = token.filter(|token| !token.is_empty()).unwrap_or(Bytes::from_static(NEW_SESSION));
+        Self { session: Some(Arc::new(Mutex::new(token))), ..self.clone() }
+    }
+
+    /// The token with which another client can continue this session. `None`: this client has no session.
+    pub async fn session_token(&self) -> Option<Bytes> {
+        Some(self.session.as_ref()?.lock().await.clone())
+    }
+
+    pub(crate) fn routes(&self) -> Option<Arc<Routes>> {
+        self.routes.as_ref().map(|routes| Arc::clone(&routes.borrow()))
+    }
+
     /// The addresses, with their ports.
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         &self.addresses
-    }
-
-    /// Stores a value.
-    ///
-    /// # Errors
-    /// [`Error`] says what state the write left.
-    pub async fn put(&self, mut request: PutRequest) -> Result<WriteResponse, Error> {
-        let deadline = self.write_deadline(&mut request.options);
-        self.send(Retry::Write, deadline, request, |mut kv, request| async move { kv.put(request).await }).await
-    }
-
-    /// Reads a key. The answer for an absent key has no version. In a causal keyspace it has a context, and
-    /// [`Self::get_siblings`] is easier to use.
-    ///
-    /// # Errors
-    /// When too few replicas answered, or no node did.
-    pub async fn get(&self, mut request: GetRequest) -> Result<GetResponse, Error> {
-        let deadline = self.read_deadline(&mut request.options);
-        match self.send(Retry::Read, deadline, request, |mut kv, request| async move { kv.get(request).await }).await {
-            Err(Error::Refused(detail)) if is_absence(&detail) => {
-                Ok(GetResponse { context: detail.context, ..GetResponse::default() })
-            }
-            answer => answer,
-        }
-    }
-
-    /// Reads all versions of a key in a causal keyspace, and the context with which a write replaces them.
-    ///
-    /// # Errors
-    /// See [`Self::get`].
-    pub async fn get_siblings(&self, request: GetRequest) -> Result<Siblings, Error> {
-        self.get(request).await.map(Siblings::from)
-    }
-
-    /// Removes a value.
-    ///
-    /// # Errors
-    /// See [`Self::put`].
-    pub async fn delete(&self, mut request: DeleteRequest) -> Result<WriteResponse, Error> {
-        let deadline = self.write_deadline(&mut request.options);
-        self.send(Retry::Write, deadline, request, |mut kv, request| async move { kv.delete(request).await }).await
-    }
-
-    /// Puts and deletes several keys. Each item has a result of its own: some can fail while others are written.
-    ///
-    /// # Errors
-    /// See [`Self::put`].
-    pub async fn batch(&self, mut request: BatchRequest) -> Result<BatchResponse, Error> {
-        let deadline = self.write_deadline(&mut request.options);
-        self.send(Retry::Write, deadline, request, |mut kv, request| async move { kv.batch(request).await }).await
-    }
-
-    /// Changes a value by an operation of its data type. The operation counts once, also if several nodes are asked: a
-    /// request without an id gets one.
-    ///
-    /// # Errors
-    /// See [`Self::put`].
-    pub async fn apply(&self, mut request: ApplyRequest) -> Result<ApplyResponse, Error> {
-        let options = request.options.get_or_insert_default();
-        if options.request_id.is_empty() {
-            options.request_id = request_id();
-        }
-        let deadline = self.write_deadline(&mut request.options);
-        let was_sent = AtomicBool::new(false);
-        let ask = |mut kv: KvClient<Channel>| {
-            let mut request = request.clone();
-            if let Some(options) = &mut request.options {
-                options.retried |= was_sent.swap(true, Ordering::Relaxed);
-            }
-            async move { kv.apply(request).await }
-        };
-        self.kv(Retry::Once, deadline, ask).await
-    }
-
-    /// Asks the data type of a value a question. An absent key has no answer.
-    ///
-    /// # Errors
-    /// See [`Self::get`].
-    pub async fn view(&self, mut request: ViewRequest) -> Result<Option<ViewResponse>, Error> {
-        let deadline = self.read_deadline(&mut request.options);
-        match self.send(Retry::Read, deadline, request, |mut kv, request| async move { kv.view(request).await }).await {
-            Err(Error::Refused(detail)) if is_absence(&detail) => Ok(None),
-            answer => answer.map(Some),
-        }
     }
 
     /// What a node says about itself and the health of the cluster.
@@ -195,20 +122,6 @@ impl Client {
         self.admin(Retry::Write, ask).await
     }
 
-    /// Sends a copy of the request to each node that it tries.
-    async fn send<R: Clone, T, F>(
-        &self,
-        retry: Retry,
-        deadline: Option<Duration>,
-        request: R,
-        call: impl Fn(KvClient<Channel>, R) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.kv(retry, deadline, |kv| call(kv, request.clone())).await
-    }
-
     /// Sends any request to the service `Kv` of the first node that can serve it.
     ///
     /// # Errors
@@ -222,7 +135,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.ask(retry, (Change::Data, deadline), |channel| ask(kv_client(channel))).await
+        self.ask(retry, (Change::Data, deadline), &[], |_, channel| ask(kv_client(channel))).await
     }
 
     /// Sends any request to the service `Admin` of the first node that can serve it.
@@ -235,24 +148,28 @@ impl Client {
     {
         let deadline = (retry == Retry::Read).then_some(READ_PATIENCE);
         let admin = |channel: Channel| AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.ask(retry, (Change::Configuration, deadline), |channel| ask(admin(channel))).await
+        self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
     }
 
-    /// All requests go through here, so that each of them finds the next node in the same way.
-    async fn ask<T, F>(
+    /// All requests go through here, so that each of them finds the next node in the same way. `owners` come first.
+    pub(crate) async fn ask<T, F>(
         &self,
         retry: Retry,
         (change, deadline): (Change, Option<Duration>),
-        ask: impl Fn(Channel) -> F,
+        owners: &[&Link],
+        ask: impl Fn(&str, Channel) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let waited = deadline.map_or(PATIENCE, |deadline| deadline + DEADLINE_SLACK);
-        let mut search = Search::new(&self.addresses, self.kept.get());
+        let (routes, kept) = (self.routes(), self.kept.get());
+        let owners = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
+        let open = owners.chain(kept.as_ref().map(|(address, channel)| (address.as_str(), channel)));
+        let mut search = Search::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
         let mut unsure = None;
         while let Some((address, channel)) = search.next().await {
-            let status = match tokio::time::timeout(waited, ask(channel.clone())).await {
+            let status = match tokio::time::timeout(waited, ask(address, channel.clone())).await {
                 Ok(Ok(response)) => {
                     self.kept.set(address, channel);
                     return Ok(response.into_inner());
@@ -268,7 +185,9 @@ impl Client {
                 }
                 if !is_connection_lost(status) {
                     self.kept.set(address, channel);
-                    return Err(Error::Refused(Box::new(detail_of(status))));
+                    let refused = Error::from(status.clone());
+                    // That this node did nothing says nothing about an earlier attempt.
+                    return Err(unsure.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
                 }
             }
             let address = address.to_owned();
@@ -290,20 +209,6 @@ impl Client {
             search.tries.push(Attempt { address, reason, detail: None });
         }
         Err(unsure.unwrap_or_else(|| no_node(search.tries)))
-    }
-
-    fn write_deadline(&self, options: &mut Option<WriteOptions>) -> Option<Duration> {
-        if let Some(deadline) = self.deadline_ms {
-            options.get_or_insert_default().deadline_ms.get_or_insert(deadline);
-        }
-        options.as_ref()?.deadline_ms.map(Duration::from_millis)
-    }
-
-    fn read_deadline(&self, options: &mut Option<ReadOptions>) -> Option<Duration> {
-        if let Some(deadline) = self.deadline_ms {
-            options.get_or_insert_default().deadline_ms.get_or_insert(deadline);
-        }
-        options.as_ref()?.deadline_ms.map(Duration::from_millis)
     }
 }
 
@@ -340,19 +245,14 @@ fn another_port(status: &Status) -> String {
     }
 }
 
-/// A client of the service `Kv` that accepts answers of any size.
-#[must_use]
-pub fn kv_client(channel: Channel) -> KvClient<Channel> {
-    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::request::{get_request, key, put_request};
     use futures_util::StreamExt as _;
+    use mks_proto::v1::{ApplyRequest, GetRequest};
     use std::cell::RefCell;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Instant;
     use tokio::net::TcpListener;
     use tonic::transport::Server;
@@ -380,11 +280,11 @@ mod tests {
     /// Sends a request. Each node that is asked takes the next one of `answers`.
     async fn ask(addresses: Vec<String>, retry: Retry, answers: Vec<Result<u8, Status>>) -> Result<u8, Error> {
         let answers = RefCell::new(answers.into_iter());
-        let ask = |_| {
+        let ask = |_: &str, _| {
             let answer = answers.borrow_mut().next().expect("no more nodes are asked than there are answers");
             async move { answer.map(Response::new) }
         };
-        Client::new(&addresses)?.ask(retry, (Change::Data, None), ask).await
+        Client::new(&addresses)?.ask(retry, (Change::Data, None), &[], ask).await
     }
 
     fn no_leader() -> Status {
@@ -407,6 +307,10 @@ mod tests {
             {
                 let detail = ErrorDetail { reason: reason.trim_end_matches('`').into(), ..ErrorDetail::default() };
                 assert_eq!(is_elsewhere(&detail), matches!(retry, "yes" | "other node"), "{line}");
+                let error = Error::Refused(Box::new(detail));
+                assert_eq!(error.is_transient(), matches!(retry, "yes" | "other node" | "same id"), "{line}");
+                let may_be_stored = matches!(retry, "same id" | "look first") || error.reason() == "TOO_MANY_SIBLINGS";
+                assert_eq!(error.may_have_happened(), may_be_stored, "{line}");
                 reasons += 1;
             }
         }
@@ -452,30 +356,16 @@ mod tests {
         let (address, accepted) = counting_node().await;
         let client = Client::new([address]).unwrap();
         let ask = async |answer: Result<u8, Status>| {
-            let ask = |_| {
+            let ask = |_: &str, _| {
                 let answer = answer.clone().map(Response::new);
                 async move { answer }
             };
-            let answer = client.clone().ask(Retry::Write, (Change::Data, None), ask).await;
+            let answer = client.clone().ask(Retry::Write, (Change::Data, None), &[], ask).await;
             (answer.is_ok(), accepted.load(Ordering::Relaxed))
         };
         assert_eq!(accepted.load(Ordering::Relaxed), 0);
         assert_eq!([ask(Ok(1)).await, ask(Ok(2)).await], [(true, 1), (true, 1)]);
         assert_eq!([ask(broken()).await, ask(Ok(3)).await], [(false, 1), (true, 2)]);
-    }
-
-    #[test]
-    fn the_deadline_of_the_client_counts_for_requests_that_have_none() {
-        let client = Client::new(["a:1"]).unwrap();
-        let second = Duration::from_secs(1);
-        assert_eq!((client.read_deadline(&mut None), client.write_deadline(&mut None)), (None, None));
-        let client = client.with_deadline(second);
-        let (mut read, mut write) = (None, Some(WriteOptions { w: Some(3), ..WriteOptions::default() }));
-        assert_eq!((client.read_deadline(&mut read), client.write_deadline(&mut write)), (Some(second), Some(second)));
-        assert_eq!(read.and_then(|options| options.deadline_ms), Some(1_000));
-        assert_eq!(write, Some(WriteOptions { w: Some(3), deadline_ms: Some(1_000), ..WriteOptions::default() }));
-        let mut own = Some(ReadOptions { deadline_ms: Some(5), ..ReadOptions::default() });
-        assert_eq!(client.read_deadline(&mut own), Some(Duration::from_millis(5)));
     }
 
     #[test]

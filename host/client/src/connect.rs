@@ -6,6 +6,7 @@
 use crate::error::{Attempt, Error as Failed};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::address::client_address;
+use mks_proto::v1::kv_client::KvClient;
 use std::collections::VecDeque;
 use std::error::Error;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,6 +31,9 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that was idle for this time is not used again: its node may be paused by now, and must answer a health
 /// check first.
 const IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Answers up to this size are accepted: the results of a batch are not limited by tonic's 4 MiB.
+pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 30;
 
 /// Reads addresses as people type them. A text holds one address, or several with white space between them.
 pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Result<Vec<String>, Failed> {
@@ -70,6 +74,12 @@ pub async fn connect(address: &str) -> Result<Channel, String> {
     })
 }
 
+/// A client of the service `Kv` that accepts answers of any size.
+#[must_use]
+pub fn kv_client(channel: Channel) -> KvClient<Channel> {
+    KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
+}
+
 /// The connection to the node that answered last.
 #[derive(Debug, Default)]
 pub(crate) struct Kept(Mutex<Option<Connection>>);
@@ -102,29 +112,29 @@ impl Kept {
     }
 }
 
-/// The search for a node that answers. The one that answered last comes first, then the addresses in their order.
+/// The search for a node that answers. Open connections come first, then the addresses in their order.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
-    kept: Option<(&'a str, Channel)>,
+    open: VecDeque<(&'a str, Channel)>,
     untried: VecDeque<&'a str>,
     /// What did not answer, or did not serve.
     pub(crate) tries: Vec<Attempt>,
 }
 
 impl<'a> Search<'a> {
-    pub(crate) fn new(addresses: &'a [String], kept: Option<(String, Channel)>) -> Self {
+    pub(crate) fn new<'b>(addresses: &'a [String], open: impl Iterator<Item = (&'b str, &'b Channel)>) -> Self {
         let mut untried: VecDeque<_> = addresses.iter().map(String::as_str).collect();
-        let kept = kept.and_then(|(address, channel)| {
+        let open = open.filter_map(|(address, channel)| {
             let at = untried.iter().position(|untried| *untried == address)?;
-            Some((untried.remove(at)?, channel))
+            Some((untried.remove(at)?, channel.clone()))
         });
-        Self { kept, untried, tries: Vec::new() }
+        Self { open: open.collect(), untried, tries: Vec::new() }
     }
 
     /// The next node that answers; `None` when all addresses were tried.
     pub(crate) async fn next(&mut self) -> Option<(&'a str, Channel)> {
-        if let Some(kept) = self.kept.take() {
-            return Some(kept);
+        if let Some(open) = self.open.pop_front() {
+            return Some(open);
         }
         let (mut begun, mut under_way) = (Vec::new(), FuturesUnordered::new());
         loop {
@@ -184,7 +194,6 @@ pub(crate) fn innermost(error: &dyn Error) -> String {
 mod tests {
     use super::*;
     use mks_proto::v1::PutRequest;
-    use mks_proto::v1::kv_client::KvClient;
     use tokio::net::TcpListener;
 
     #[tokio::test]

@@ -5,6 +5,9 @@ use std::fmt;
 use std::time::Duration;
 use tonic::{Code, Status};
 
+/// A node that is cut off from the majority gives this reason. Others may not be.
+pub(crate) const NO_LEADER: &str = "NO_LEADER";
+
 /// A node that did not serve a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
@@ -51,6 +54,29 @@ pub enum Error {
 }
 
 impl Error {
+    /// For a write or another change: true if it may have happened, false if nothing was done.
+    #[must_use]
+    pub fn may_have_happened(&self) -> bool {
+        match self {
+            Self::Address(_) | Self::Unreachable(_) => false,
+            Self::Lost { .. } | Self::Silent { .. } => true,
+            // An error without a reason may come from a proxy that had passed the request on.
+            Self::Refused(detail) => {
+                is_unfinished(detail) || matches!(self.reason(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS")
+            }
+        }
+    }
+
+    /// Whether the same request may succeed later. Before a write is sent again, see [`Self::may_have_happened`].
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Address(_) => false,
+            Self::Unreachable(_) | Self::Lost { .. } | Self::Silent { .. } => true,
+            Self::Refused(detail) => is_elsewhere(detail) || is_unfinished(detail),
+        }
+    }
+
     /// What a node said. If several nodes could not serve the request, this is what the first of them said. `None` when
     /// no node answered.
     #[must_use]
@@ -128,6 +154,17 @@ pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
         message: format!("{} ({:?})", status.message(), status.code()),
         ..ErrorDetail::default()
     })
+}
+
+/// Reasons with which a node says that it did nothing, so that another one may be asked.
+pub(crate) fn is_elsewhere(detail: &ErrorDetail) -> bool {
+    let reason = detail.reason.as_str();
+    matches!(reason, "FORMING" | "NOT_ADMITTED" | "NO_OWNER" | "CLOCK_OFF" | "BUSY" | "OWNER_REFUSED" | NO_LEADER)
+}
+
+/// Reasons after which a write may be on some owners, and may be sent again with its request id.
+fn is_unfinished(detail: &ErrorDetail) -> bool {
+    matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "UNDER_WAY")
 }
 
 /// Whether the key is absent. A keyspace that does not exist has the same gRPC code, and is an error.

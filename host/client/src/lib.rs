@@ -1,14 +1,14 @@
 //! A client of my-key-store.
 //!
-//! [`Client`] knows several nodes. It sends a request to the first one that answers, and to the next one where that
-//! can't apply a change twice.
+//! [`Client::connect`] learns the ring. The client then sends each request to an owner of its key (token-aware
+//! routing), over one pipelined stream per node. It asks the next node where that can't apply a change twice.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), mks_client::Error> {
 //! use mks_client::{Client, get_request, key, put_request};
 //! use std::time::Duration;
 //!
-//! let client = Client::new(["10.0.0.1:7400", "10.0.0.2:7400"])?.with_deadline(Duration::from_secs(2));
+//! let client = Client::connect(["10.0.0.1:7400", "10.0.0.2:7400"]).await?.with_deadline(Duration::from_secs(2));
 //! let greeting = key("default", "greeting");
 //! client.put(put_request(greeting.clone(), "hello")).await?;
 //! let found = client.get(get_request(greeting)).await?;
@@ -39,16 +39,20 @@ mod request;
 mod request_id;
 mod error;
 mod connect;
+mod pipeline;
+mod routes;
 mod client;
-mod pages;
+mod discover;
+mod kv;
+mod streams;
 
-pub use client::{Client, Retry, kv_client};
-pub use connect::connect;
+pub use client::{Client, Retry};
+pub use connect::{connect, kv_client};
 pub use durability::{Durability, durability};
 pub use duration::duration;
 pub use error::{Attempt, Change, Error};
 /// The requests and answers.
 pub use mks_proto::v1;
-pub use pages::Scan;
 pub use request::{Siblings, delete_request, get_request, key, put_request};
 pub use request_id::request_id;
+pub use streams::{Pages, Scan, Watch};

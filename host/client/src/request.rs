@@ -37,7 +37,7 @@ pub struct Siblings {
 }
 
 impl From<GetResponse> for Siblings {
-    fn from(GetResponse { version, siblings, context }: GetResponse) -> Self {
+    fn from(GetResponse { version, siblings, context, .. }: GetResponse) -> Self {
         Self { versions: version.into_iter().chain(siblings).collect(), context }
     }
 }
@@ -50,7 +50,8 @@ mod tests {
     fn siblings_are_all_versions_with_their_context() {
         let version = |value: &'static str| Version { value: value.into(), ..Version::default() };
         let (siblings, context) = (vec![version("eggs"), version("tea")], Bytes::from_static(b"c"));
-        let found = GetResponse { version: Some(version("milk")), siblings, context: context.clone() };
+        let found =
+            GetResponse { version: Some(version("milk")), siblings, context: context.clone(), session: Bytes::new() };
         let versions = vec![version("milk"), version("eggs"), version("tea")];
         assert_eq!(Siblings::from(found), Siblings { versions, context: context.clone() });
         let absent = GetResponse { context: context.clone(), ..GetResponse::default() };

@@ -38,7 +38,7 @@ pub use change::{Change, REMOVED_MAX, Removed, Standing, Tables, Wish};
 pub use copies::Copies;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
-pub use level::{ADDRESSES_MOVE_LEVEL, DROP_LEVEL, LEVEL, LISTS_LEVEL, PAUSE_LEVEL};
+pub use level::{ADDRESSES_MOVE_LEVEL, DROP_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
 pub use parts::{Addresses, Keyspace, Member};

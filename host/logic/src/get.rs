@@ -13,7 +13,7 @@ use crate::quorum::{Spread, Tally, Verdict};
 use crate::record::Record;
 use crate::replica;
 use crate::request::{Answer, OpError, Reply};
-use crate::time::MonoUs;
+use crate::time::{Hlc, MonoUs};
 use crate::version::Version;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -98,6 +98,7 @@ pub struct ReadOp {
     began: (MonoUs, Epoch),
     tells_deletes: bool,
     quorum: Option<u8>,
+    floor: Hlc,
 }
 
 /// What one owner lacks, found by a read.
@@ -138,7 +139,18 @@ impl ReadOp {
         let owners = owners.into_iter().enumerate().map(owner).collect();
         let (refusals, spread) = (BTreeSet::new(), Spread::default());
         let began = (0, Epoch(0));
-        Self { key, policy, needed, owners, refusals, spread, began, tells_deletes: false, quorum: None }
+        Self {
+            key,
+            policy,
+            needed,
+            owners,
+            refusals,
+            spread,
+            began,
+            tells_deletes: false,
+            quorum: None,
+            floor: Hlc::ZERO,
+        }
     }
 
     /// The same, answered by owners that lie so far apart.
@@ -178,6 +190,28 @@ impl ReadOp {
         Self { quorum, ..self }
     }
 
+    /// Makes the read wait for a version with at least this timestamp: see [`crate::session`].
+    #[must_use]
+    pub fn at_least(self, floor: Hlc) -> Self {
+        Self { floor, ..self }
+    }
+
+    /// The timestamp that the answer must reach.
+    #[must_use]
+    pub const fn floor(&self) -> Hlc {
+        self.floor
+    }
+
+    /// True when a quorum has answered, and only with versions below [`Self::floor`].
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.latest() < self.floor && self.tally().verdict() == Verdict::Won
+    }
+
+    fn latest(&self) -> Hlc {
+        self.records().filter_map(Record::latest).max().unwrap_or(Hlc::ZERO)
+    }
+
     /// Owners that must answer, if the client has said it, and the distinct zones that they must lie in.
     #[must_use]
     pub fn wants(&self) -> (Option<u8>, u8) {
@@ -203,10 +237,8 @@ impl ReadOp {
         if self.tally().suffices(seats, &self.spread) {
             return None;
         }
-        let zone = |i: usize| self.spread.zones[i];
-        let known = |i: usize| (0..self.owners.len()).any(|j| seats & 1 << j != 0 && zone(j) == zone(i));
         let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-        fresh.min_by_key(|i| self.spread.zones_min > 1 && known(*i))
+        self.spread.next_to_ask(seats, fresh)
     }
 
     /// Who owes an answer, and to which question.
@@ -281,15 +313,9 @@ impl ReadOp {
     fn next(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Next {
         let tally = self.tally();
         match tally.verdict() {
+            Verdict::Won if self.is_behind() => self.ask(true),
             Verdict::Won => Next::Done(Ok(self.answer(resolve, wall_ms))),
-            Verdict::Lost => Next::Done(Err(OpError::QuorumLost {
-                write: false,
-                acks: tally.acks(),
-                needed: tally.needed(),
-                owners: tally.owners(),
-                hints: 0,
-                refused: reasons(&self.refusals),
-            })),
+            Verdict::Lost => Next::Done(Err(quorum_lost(&tally, &self.refusals))),
             Verdict::Pending => self.ask(false),
         }
     }
@@ -343,7 +369,7 @@ impl ReadOp {
         let context = self.policy.causal.then(|| merged.context());
         let told = |v: &Version| if self.tells_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
         let versions = merged.into_versions().into_iter().filter(told).collect();
-        Answer::Found { versions, context }
+        Answer::Found { versions, context, latest: self.latest() }
     }
 
     /// Owners that hold something else than the merge of all records that were seen, each once per merged record.
@@ -378,6 +404,9 @@ impl ReadOp {
     /// The error at the deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
+        if self.is_behind() {
+            return OpError::BehindSession;
+        }
         let heard = |o: &&Owner| matches!(o.heard, Heard::Digest(_) | Heard::Record(..));
         OpError::Timeout {
             write: false,
@@ -387,6 +416,12 @@ impl ReadOp {
             hints: 0,
         }
     }
+}
+
+/// The error of a read that too many owners have refused.
+pub(crate) fn quorum_lost(tally: &Tally, refusals: &BTreeSet<Refused>) -> OpError {
+    let (acks, needed, owners) = (tally.acks(), tally.needed(), tally.owners());
+    OpError::QuorumLost { write: false, acks, needed, owners, hints: 0, refused: reasons(refusals) }
 }
 
 #[cfg(test)]

@@ -27,6 +27,8 @@ pub mod note;
 pub mod receipt;
 pub mod exchange;
 pub mod page;
+pub mod session;
+pub mod watch;
 pub mod job;
 pub mod request;
 pub mod message;

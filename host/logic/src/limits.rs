@@ -94,6 +94,10 @@ pub struct Limits {
     pub scans_max: usize,
     /// Bytes per second that all scans of this node may read together. Zero: as fast as they can.
     pub scan_bytes_per_second: u64,
+    /// Partitions that the clients of this node watch, added up over all watches; and polls that wait at this node.
+    pub watched_partitions_max: usize,
+    /// Memory for the keys that changed last in watched partitions. A watcher that falls further behind needs a replay.
+    pub change_log_bytes_max: usize,
     /// Most records that an owner reads at once for a range or a scan.
     pub page_records_max: u32,
     /// Bytes of a page of a range or a scan, about. A single item may be larger.
@@ -155,6 +159,8 @@ impl Default for Limits {
             plugin_pause_ms: 600_000,
             scans_max: 16,
             scan_bytes_per_second: 32 << 20,
+            watched_partitions_max: 4_096,
+            change_log_bytes_max: 16 << 20,
             page_records_max: 1_000,
             page_bytes_max: 1 << 20,
             seals: true,

@@ -9,11 +9,11 @@ mod look;
 
 pub use look::page;
 
+use crate::get::quorum_lost;
 use crate::id::{Epoch, Key, NodeId};
 use crate::message::{PageOutcome, Refused};
 use crate::page::{Listed, Listing, Page, PageAsk, Show, Span, behind_partition_key};
 use crate::port::{Policy, Resolve, Role};
-use crate::put::reasons;
 use crate::quorum::{Spread, Tally, Verdict};
 use crate::record::Record;
 use crate::replica;
@@ -47,10 +47,22 @@ struct Owner {
     lost: bool,
 }
 
+/// Which keys a page for a watcher has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Watched {
+    /// All that exist.
+    Existing,
+    /// Those with a version of a later epoch, deleted ones included.
+    After(Epoch),
+    /// These sorted engine keys, whether they exist or not.
+    Keys(Vec<Bytes>),
+}
+
 /// A page under way.
 #[derive(Clone, Debug)]
 pub struct ListOp {
     listing: Listing,
+    watched: Option<Watched>,
     policy: Policy,
     needed: u8,
     spread: Spread,
@@ -111,6 +123,7 @@ impl ListOp {
         let owner = |(i, node)| Owner { node, heard: Heard::Nothing, asked: (i == 0).then_some(true), lost: false };
         Self {
             listing,
+            watched: None,
             policy,
             needed,
             spread,
@@ -152,16 +165,28 @@ impl ListOp {
     #[must_use]
     pub fn without(mut self, unable: &[NodeId]) -> Self {
         for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
-            (owner.heard, owner.asked) = (Heard::Refused, None);
+            (owner.heard, owner.asked) = (Heard::Refused, Some(false));
         }
         self
+    }
+
+    /// Makes it a page for a watcher. The first owner is the one that the watcher follows, so it must answer.
+    #[must_use]
+    pub fn watching(self, watched: Watched) -> Self {
+        Self { watched: Some(watched), ..self }
+    }
+
+    /// Whether deleted keys are part of the page.
+    #[must_use]
+    pub const fn shows_deletes(&self) -> bool {
+        matches!(self.watched, Some(Watched::After(_) | Watched::Keys(_)))
     }
 
     /// The same page, continued with what is left of its span.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
-        let Self { found, count, bytes, read_bytes, rounds, .. } = before;
-        Self { found, count, bytes, read_bytes, rounds, ..self }
+        let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
+        Self { found, count, bytes, read_bytes, rounds, watched, ..self }
     }
 
     /// What is left to read.
@@ -226,6 +251,7 @@ impl ListOp {
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
+            only: if let Some(Watched::Keys(keys)) = &self.watched { Some(keys.clone()) } else { None },
             scans: *scans,
         }
     }
@@ -270,7 +296,7 @@ impl ListOp {
 
     /// The answers are late: one more owner is asked.
     pub fn hedge(&mut self) -> Next {
-        self.ask(true)
+        if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
 
     fn tally(&self) -> Tally {
@@ -287,16 +313,11 @@ impl ListOp {
 
     fn next(&mut self) -> Next {
         let tally = self.tally();
-        match tally.verdict() {
+        let followed_refused = self.watched.is_some() && matches!(self.owners[0].heard, Heard::Refused);
+        let verdict = if followed_refused { Verdict::Lost } else { tally.verdict() };
+        match verdict {
             Verdict::Won => Next::Read,
-            Verdict::Lost => Next::Lost(OpError::QuorumLost {
-                write: false,
-                acks: tally.acks(),
-                needed: tally.needed(),
-                owners: tally.owners(),
-                hints: 0,
-                refused: reasons(&self.refusals),
-            }),
+            Verdict::Lost => Next::Lost(quorum_lost(&tally, &self.refusals)),
             Verdict::Pending => self.ask(false),
         }
     }
@@ -312,10 +333,8 @@ impl ListOp {
             if enough && !core::mem::take(&mut more) {
                 break;
             }
-            let zone = |i: usize| self.spread.zones[i];
-            let known = |i: usize| (0..self.owners.len()).any(|j| seats & 1 << j != 0 && zone(j) == zone(i));
             let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-            let Some(at) = fresh.min_by_key(|i| self.spread.zones_min > 1 && known(*i)) else { break };
+            let Some(at) = self.spread.next_to_ask(seats, fresh) else { break };
             self.owners[at].asked = Some(self.lead.is_none());
             asks.push((self.owners[at].node, self.ask_of(&self.owners[at])));
         }
@@ -360,6 +379,11 @@ impl ListOp {
 
     /// What a reader may see of a record; nothing if the key is certainly absent.
     fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
+        if let Some(Watched::After(epoch)) = self.watched
+            && record.versions().iter().all(|version| version.epoch <= epoch)
+        {
+            return None;
+        }
         let settled;
         let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
             settled = replica::merge(resolve, self.policy, [record.clone()]);
@@ -370,9 +394,13 @@ impl ListOp {
         // A resolver that looks at values decides about deletes as well.
         let tells_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let told = |v: &&Version| if tells_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let versions: Vec<Version> = record.versions().iter().filter(told).cloned().collect();
+        let mut versions: Vec<Version> = record.versions().iter().filter(told).cloned().collect();
         if versions.iter().all(Version::is_tombstone) {
-            return None;
+            if !self.shows_deletes() {
+                return None;
+            }
+            let latest = record.versions().iter().max_by_key(|version| version.stamp());
+            versions = latest.map(|latest| Version { value: None, ..latest.clone() }).into_iter().collect();
         }
         let key = Key::from_engine_key(engine_key)?;
         let context = (self.policy.causal && !self.policy.typed()).then(|| record.context());
@@ -399,6 +427,7 @@ impl ListOp {
     /// Takes the keys of an interval into the page, as far as there is room. The answer, if the page is done.
     pub fn take(&mut self, found: Vec<Found>, stop: Option<Bytes>) -> Option<Answer> {
         self.rounds += 1;
+        self.read_bytes += self.lead_page().map_or(0, Page::bytes) as u64;
         let (mut stop, mut full) = (stop, false);
         let mut last: Option<Bytes> = None;
         for Found { engine_key, mut listed } in found {
@@ -409,12 +438,11 @@ impl ListOp {
                 last = behind_partition_key(&engine_key);
             }
             listed.value_bytes = listed.versions.iter().map(|version| version.value_bytes() as u64).sum();
-            self.read_bytes += engine_key.len() as u64 + listed.value_bytes;
             if self.listing.show != Show::Values {
                 let bare = |version: &mut Version| version.value = version.value.take().map(|_| Bytes::new());
                 listed.versions.iter_mut().for_each(bare);
             }
-            let bytes = 64 + engine_key.len() + listed.versions.iter().map(Version::value_bytes).sum::<usize>();
+            let bytes = listed.bytes();
             let counts = self.listing.show == Show::Count;
             if !counts && !self.found.is_empty() && self.bytes + bytes > self.bytes_max {
                 // It goes on with this key.

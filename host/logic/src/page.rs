@@ -50,6 +50,12 @@ impl Span {
         Self { keyspace, partition, start, end, reverse: false }
     }
 
+    /// Its keyspace and its partition.
+    #[must_use]
+    pub const fn place(&self) -> (KeyspaceId, PartitionId) {
+        (self.keyspace, self.partition)
+    }
+
     /// True when no key lies in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -150,6 +156,16 @@ pub struct Listed {
     pub value_bytes: u64,
 }
 
+impl Listed {
+    /// Bytes that it takes in an answer, at most.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let versions: usize = self.versions.iter().map(|version| 32 + version.value_bytes()).sum();
+        let context = self.context.as_ref().map_or(0, |context| 48 + context.bytes());
+        48 + self.key.partition_key.len() + self.key.sort_key.len() + versions + context
+    }
+}
+
 /// What an owner is asked for: a page of its records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageAsk {
@@ -161,6 +177,8 @@ pub struct PageAsk {
     pub bytes_max: u32,
     /// Records that the asker has, by their [`print`], in the order of reading: the answer leaves them out.
     pub known: Vec<u64>,
+    /// Read only these sorted engine keys; an absent one has the empty record. Only for a node's own store.
+    pub only: Option<Vec<Bytes>>,
     /// See [`Listing::scans`].
     pub scans: bool,
 }

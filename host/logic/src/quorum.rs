@@ -27,6 +27,13 @@ impl Spread {
     /// Zones that are told apart.
     pub const ZONES_MAX: u8 = 32;
 
+    /// The first of the candidates. Where zones count, one goes first whose zone has no owner of the set `asked`.
+    #[must_use]
+    pub fn next_to_ask(&self, asked: u16, candidates: impl Iterator<Item = usize>) -> Option<usize> {
+        let is_asked = |zone: u8| (0..OWNERS_MAX).any(|owner| asked & 1 << owner != 0 && self.zones[owner] == zone);
+        candidates.min_by_key(|owner| self.zones_min > 1 && is_asked(self.zones[*owner]))
+    }
+
     /// Distinct zones of these owners.
     #[must_use]
     pub fn zones_of(&self, owners: impl Iterator<Item = usize>) -> u8 {

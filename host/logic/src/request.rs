@@ -4,8 +4,11 @@ use crate::context::Context;
 use crate::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::page::{Listed, Listing};
 use crate::port::{Durability, TypeError};
+use crate::session::Session;
 use crate::time::Hlc;
 use crate::version::Version;
+use crate::watch::{Poll, Polled};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -40,6 +43,8 @@ pub struct Request {
     pub node_confirms: Option<u8>,
     /// Which connection sent it, on whichever node. Zero: not known.
     pub connection: u64,
+    /// What the client has read and written before, if it wants session guarantees.
+    pub session: Option<Box<Session>>,
 }
 
 impl Request {
@@ -59,6 +64,7 @@ impl Request {
             sloppy: false,
             node_confirms: None,
             connection: 0,
+            session: None,
         }
     }
 }
@@ -80,6 +86,8 @@ pub enum Operation {
     View { key: Key, question: Bytes },
     /// Read a page of keys.
     List(Listing),
+    /// Wait for changes of a partition, or read them.
+    Watch(Box<Poll>),
 }
 
 impl Operation {
@@ -89,7 +97,7 @@ impl Operation {
         match self {
             Self::Put { key, .. } | Self::Get { key } | Self::Delete { key } => Some(key),
             Self::Apply { key, .. } | Self::View { key, .. } => Some(key),
-            Self::Batch { .. } | Self::List(_) => None,
+            Self::Batch { .. } | Self::List(_) | Self::Watch(_) => None,
         }
     }
 
@@ -97,7 +105,8 @@ impl Operation {
     #[must_use]
     pub fn place(&self, partition_bits: u8) -> Option<(KeyspaceId, PartitionId)> {
         match self {
-            Self::List(listing) => Some((listing.span.keyspace, listing.span.partition)),
+            Self::List(listing) => Some(listing.span.place()),
+            Self::Watch(poll) => Some(poll.span.place()),
             _ => self.key().map(|key| (key.keyspace, key.place(partition_bits).partition)),
         }
     }
@@ -105,7 +114,7 @@ impl Operation {
     /// True when it changes nothing.
     #[must_use]
     pub const fn reads(&self) -> bool {
-        matches!(self, Self::Get { .. } | Self::View { .. } | Self::List(_))
+        matches!(self, Self::Get { .. } | Self::View { .. } | Self::List(_) | Self::Watch(_))
     }
 }
 
@@ -145,6 +154,8 @@ pub enum Answer {
         versions: Vec<Version>,
         /// In causal keyspaces: the context of this read.
         context: Option<Context>,
+        /// For [`Session::read`]: the latest timestamp, tombstones included. Zero where a plugin merges the values.
+        latest: Hlc,
     },
     /// At least `acks` owners have stored the operation, and at least `hints` fallback nodes keep a hint.
     Applied {
@@ -173,11 +184,19 @@ pub enum Answer {
         /// Bytes of all keys and values that were read for it.
         read_bytes: u64,
     },
+    /// Changes for a watcher.
+    Polled(Box<Polled>),
     /// The replies to the items of a batch.
     Batch {
         /// One for each item, in order.
         replies: Vec<Reply>,
     },
+}
+
+impl From<Polled> for Answer {
+    fn from(polled: Polled) -> Self {
+        Self::Polled(Box::new(polled))
+    }
 }
 
 /// Why a request failed, and what state it left. The text also says what to do next.
@@ -267,11 +286,17 @@ pub enum OpError {
     ClockOff { offset_ms: i64 },
     /// Too many owners run a release that does not know the request.
     #[error(
-        "{} a release without ranges and scans, so this request can't be served yet; nothing was read. Upgrade {}, then \
-         send it again",
+        "{} a release without ranges, scans, watches and session tokens; nothing was done. Upgrade {}, then send the \
+         request again",
         runs(.nodes), names(.nodes)
     )]
     NotUpgraded { nodes: Vec<NodeId> },
+    /// The owners that answered in time have only versions older than one that the session has seen.
+    #[error(
+        "no owner that answered in time has the version of this key that the session has seen; nothing was changed. \
+         Try again when all owners are up, or read an older version without the session token"
+    )]
+    BehindSession,
 }
 
 fn forming(joined: u32, expected: u32) -> String {

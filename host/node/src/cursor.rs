@@ -1,23 +1,56 @@
-//! Page tokens: where a range or a scan goes on. A token names no node, epoch or snapshot, so it stays good whatever
-//! happens to the cluster.
+//! Tokens that say where a range, a scan or a watch continues. Any node takes them, whatever happens to the cluster.
 //!
 //! ```text
 //! 1 | check 8 | position
 //! ```
 //!
-//! The check is a hash of the cluster, the keyspace, the partition key of a range, and the direction. So a token of
-//! another list is an error. The position is a sort key; in a scan it is an engine key.
+//! The check is a hash of the cluster, the query and the position. So a token that is damaged, or of another query, is
+//! an error. The position is a sort key in a range, an engine key in a scan, and a list of cursors in a watch.
 
+use blake3::Hasher;
 use bytes::Bytes;
 use mks_logic::page::{Span, partition_key_end};
+use mks_logic::watch::{Cursor, Poll};
 
 const FORMAT: u8 = 1;
 const CHECK: usize = 8;
 
-/// Why bytes are no token for a list.
+/// Why bytes are no token for a query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the page token is damaged, or belongs to another key, keyspace, direction or cluster")]
+#[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
 pub struct BadToken;
+
+/// The hash of what a client asks for.
+struct Query(Hasher);
+
+impl Query {
+    fn new(cluster: u128, parts: &[&[u8]]) -> Self {
+        let mut hasher = Hasher::new();
+        hasher.update(&cluster.to_be_bytes());
+        for part in parts {
+            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+        }
+        Self(hasher)
+    }
+
+    fn of_list(cluster: u128, span: &Span, scans: bool) -> Self {
+        let kind = [u8::from(span.reverse), u8::from(scans)];
+        Self::new(cluster, &[&kind, &span.keyspace.0.to_be_bytes(), scope(span, scans)])
+    }
+
+    fn of_watch(cluster: u128, polls: &[Poll]) -> Self {
+        let (first, last) = (&polls[0].span, &polls[polls.len() - 1].span);
+        Self::new(cluster, &[b"watch", &first.keyspace.0.to_be_bytes(), &first.start, &last.end])
+    }
+
+    fn seal(mut self, position: &[u8]) -> Bytes {
+        [&[FORMAT], &self.0.update(position).finalize().as_bytes()[..CHECK], position].concat().into()
+    }
+
+    fn open(self, token: &[u8]) -> Result<&[u8], BadToken> {
+        token.get(1 + CHECK..).filter(|position| self.seal(position) == token).ok_or(BadToken)
+    }
+}
 
 /// The part of engine keys that all of a list share.
 fn scope(span: &Span, scans: bool) -> &[u8] {
@@ -25,20 +58,10 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
     end.map_or(&[], |end| &span.start[..end])
 }
 
-fn check(cluster: u128, span: &Span, scans: bool) -> [u8; CHECK] {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&cluster.to_be_bytes()).update(&span.keyspace.0.to_be_bytes());
-    hasher.update(&[u8::from(span.reverse), u8::from(scans)]).update(scope(span, scans));
-    let mut check = [0; CHECK];
-    check.copy_from_slice(&hasher.finalize().as_bytes()[..CHECK]);
-    check
-}
-
 /// The token for what lies behind a boundary. `span` is any part of the list.
 #[must_use]
 pub fn seal(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
-    let position = &boundary[scope(span, scans).len().min(boundary.len())..];
-    [&[FORMAT][..], &check(cluster, span, scans), position].concat().into()
+    Query::of_list(cluster, span, scans).seal(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
 /// The boundary in a token.
@@ -46,19 +69,59 @@ pub fn seal(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Byt
 /// # Errors
 /// When it is no token for this list.
 pub fn open(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Result<Bytes, BadToken> {
-    let rest = token.strip_prefix(&[FORMAT]).ok_or(BadToken)?;
-    let position = rest.strip_prefix(&check(cluster, span, scans)).ok_or(BadToken)?;
+    let position = Query::of_list(cluster, span, scans).open(token)?;
     Ok([scope(span, scans), position].concat().into())
+}
+
+/// The token with the cursors of a watch, which has at least one poll.
+#[must_use]
+pub fn seal_watch(cluster: u128, polls: &[Poll]) -> Bytes {
+    let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
+    Query::of_watch(cluster, polls).seal(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
+}
+
+/// Gives the polls of a watch the cursors of a token.
+///
+/// # Errors
+/// When it is no token for this watch.
+pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
+    let position = Query::of_watch(cluster, polls).open(token)?;
+    // The length comes first, so a forged token can't make the node decode millions of cursors.
+    if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {
+        return Err(BadToken);
+    }
+    let cursors: Vec<Cursor> = postcard::from_bytes(position).map_err(|_| BadToken)?;
+    polls.iter_mut().zip(cursors).for_each(|(poll, cursor)| poll.cursor = cursor);
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::{Key, KeyspaceId, PartitionId};
+    use mks_logic::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+    use mks_logic::page::Show;
+    use mks_logic::watch::{Pass, Since, Source};
 
     fn span(partition_key: &'static str, from: &str) -> Span {
         let key = Key { keyspace: KeyspaceId(3), partition_key: partition_key.into(), sort_key: Bytes::new() };
         Span::of_sort_keys(&key, 8, from.as_bytes(), None)
+    }
+
+    /// Clients keep watch tokens over upgrades.
+    #[test]
+    fn a_watch_token_keeps_its_form_and_fits_only_its_watch() {
+        let poll =
+            |from| [Poll { span: span("notes", from), show: Show::Values, cursor: Cursor::new(true), waits: false }];
+        let source = Some(Source { node: NodeId(2), incarnation: Incarnation(3), position: 4 });
+        let pass = Some(Pass { from: b"k".to_vec(), upto: Some(5), then: Since::Sealed(Epoch(6)) });
+        let (mut polls, mut resumed) = (poll(""), poll(""));
+        polls[0].cursor = Cursor { since: Since::Ever, source, pass };
+        let token = seal_watch(7, &polls);
+        assert_eq!(token[1 + CHECK..], [1, 1, 1, 2, 3, 4, 1, 1, b'k', 1, 5, 2, 6]);
+        assert_eq!(mks_proto::context_text::to_text(&token), "AcFA2Y2JzCGfAQEBAgMEAQFrAQUCBg");
+        assert_eq!((resume_watch(7, &mut resumed, &token), resumed), (Ok(()), polls));
+        assert_eq!(resume_watch(8, &mut poll(""), &token), Err(BadToken));
+        assert_eq!(resume_watch(7, &mut poll("2026"), &token), Err(BadToken));
     }
 
     #[test]
@@ -88,7 +151,7 @@ mod tests {
         ] {
             assert_eq!(open(cluster, (span, scans), &token), Err(BadToken));
         }
-        for at in 0..1 + CHECK {
+        for at in 0..token.len() {
             let mut changed = token.to_vec();
             changed[at] ^= 1;
             assert_eq!(open(7, (&notes, false), &changed), Err(BadToken));

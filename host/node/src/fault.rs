@@ -25,6 +25,8 @@ pub struct Fault {
     pub owners: u8,
     /// The context token of an absent key; empty otherwise.
     pub context: Bytes,
+    /// The next session token after a read of an absent key; empty otherwise.
+    pub session: Bytes,
     /// Other nodes that certainly keep it for an owner.
     pub hints: u8,
 }
@@ -32,7 +34,16 @@ pub struct Fault {
 impl Fault {
     /// A fault that left nothing behind.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into(), acks: 0, needed: 0, owners: 0, hints: 0, context: Bytes::new() }
+        Self {
+            reason,
+            message: message.into(),
+            acks: 0,
+            needed: 0,
+            owners: 0,
+            hints: 0,
+            context: Bytes::new(),
+            session: Bytes::new(),
+        }
     }
 
     /// The request makes no sense.
@@ -79,6 +90,7 @@ impl From<Fault> for ErrorDetail {
             needed: fault.needed.into(),
             owners: fault.owners.into(),
             context: fault.context,
+            session: fault.session,
             hints: fault.hints.into(),
         }
     }

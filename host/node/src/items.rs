@@ -1,17 +1,17 @@
-//! A key and its value as JSON: what HTTP returns for ranges and scans, and the lines of `mks export`.
+//! A key and its value as JSON: what HTTP returns for ranges, scans and watches, and the lines of `mks export`.
 //!
 //! ```json
 //! {"key": "user:1", "sort": "2026-05-01", "value": "text", "expires_ms": 1790000000000}
 //! ```
 //!
 //! Bytes that are no text stand as base64 under the same name with the ending `_base64`. A key with siblings has a list
-//! of them in the place of its value.
+//! of them instead of its value.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mks_proto::context_text;
-use mks_proto::v1::{GetResponse, Item, Version};
-use serde_json::{Map, Value};
+use mks_proto::v1::{Change, GetResponse, Item, Version, WatchResponse};
+use serde_json::{Map, Value, json};
 
 /// How much of an item is shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,10 +53,10 @@ pub fn json(item: &Item, detail: Detail) -> Value {
     if !item.sort_key.is_empty() {
         put(&mut line, "sort", &item.sort_key);
     }
+    let Some(GetResponse { version, siblings, context, .. }) = item.record.clone() else { return Value::Object(line) };
     if detail == Detail::Keys {
         line.insert("value_bytes".to_owned(), item.value_bytes.into());
     }
-    let GetResponse { version, siblings, context } = item.record.clone().unwrap_or_default();
     let mut versions: Vec<Version> = version.into_iter().chain(siblings).collect();
     if let [version] = &versions[..] {
         put_version(&mut line, version, detail);
@@ -76,6 +76,25 @@ pub fn json(item: &Item, detail: Detail) -> Value {
     Value::Object(line)
 }
 
+/// A token as text; `None` if it is empty.
+#[must_use]
+pub fn token_text(token: &[u8]) -> Option<String> {
+    (!token.is_empty()).then(|| context_text::to_text(token))
+}
+
+/// A message of a watch as a JSON object, without its token.
+#[must_use]
+pub fn watch_json(response: &WatchResponse, detail: Detail) -> Value {
+    let change = |Change { item, deleted, written }: &Change| {
+        let mut change = item.as_ref().map(|item| json(item, detail)).unwrap_or_default();
+        change["deleted"] = (*deleted).into();
+        change["written"] = written.to_string().into();
+        change
+    };
+    let changes: Vec<Value> = response.changes.iter().map(change).collect();
+    json!({ "partition": response.partition, "changes": changes, "reset": response.reset, "live": response.live })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,7 +107,7 @@ mod tests {
         };
         let mut versions = versions.iter().map(version);
         let (version, siblings) = (versions.next(), versions.collect());
-        let record = Some(GetResponse { version, siblings, context: "c".into() });
+        let record = Some(GetResponse { version, siblings, context: "c".into(), ..GetResponse::default() });
         Item { partition_key: "user:1".into(), sort_key: "\0\u{e9}".into(), record, value_bytes: 3 }
     }
 

@@ -1,4 +1,4 @@
-//! How many scans a node serves, and how fast they read.
+//! How many scans and watches a node serves, and how fast they read.
 
 use mks_logic::limits::Limits;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +9,12 @@ use tokio::time::{Instant, sleep_until};
 /// What may be read at once before a scan is held back.
 const BURST: Duration = Duration::from_millis(100);
 
-/// All scans of a node.
+/// All scans and watches of a node.
 #[derive(Debug)]
 pub struct Scans {
     places: Arc<Semaphore>,
     places_max: usize,
+    watched: Arc<Semaphore>,
     pace: Pace,
 }
 
@@ -23,7 +24,8 @@ impl Scans {
     pub fn new(limits: &Limits) -> Arc<Self> {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
         let places = Arc::new(Semaphore::new(limits.scans_max));
-        Arc::new(Self { places, places_max: limits.scans_max, pace: Pace::new(rate) })
+        let watched = Arc::new(Semaphore::new(limits.watched_partitions_max));
+        Arc::new(Self { places, places_max: limits.scans_max, watched, pace: Pace::new(rate) })
     }
 
     /// A place for one more scan, until it is dropped.
@@ -34,7 +36,13 @@ impl Scans {
         Arc::clone(&self.places).try_acquire_owned().map_err(|_| self.places_max)
     }
 
-    /// That of all of them together.
+    /// Room for a watch of this number of partitions, until it is dropped. `None`: there is none.
+    #[must_use]
+    pub fn watch(&self, partitions: u32) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.watched).try_acquire_many_owned(partitions).ok()
+    }
+
+    /// The rate that all scans, and all replays for watchers, share.
     #[must_use]
     pub const fn pace(&self) -> &Pace {
         &self.pace

@@ -94,7 +94,7 @@ pub struct PumpParts {
 /// A client that waits.
 struct Waiting {
     waiter: Waiter,
-    kind: Kind,
+    kind: Option<Kind>,
     since: Instant,
 }
 
@@ -318,7 +318,9 @@ impl Pump {
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
         if let Some(Waiting { waiter, kind, since }) = self.waiting.remove(&ticket) {
-            self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
+            if let Some(kind) = kind {
+                self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
+            }
             waiter.answer(reply);
         }
     }

@@ -1,32 +1,32 @@
-//! Scans of a keyspace: one page after the other, at a pace that leaves room for everybody else.
+//! Scans of a keyspace: one page after the other, at a pace that leaves room for other clients.
 //!
 //! The node that serves a scan holds a page or two of it, whatever the size of the keyspace. While owners can't be
 //! reached, or move their partitions, it tries again. A page that fails for too long ends the scan. The client can then
 //! continue from the last token.
 
-use crate::fault::{Fault, Reason, Retry};
+use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::Stopping;
 use crate::pace::Pace;
+use crate::stream::{Parts, call_patiently, deliver};
 use crate::token::Seals;
-use mks_logic::event::{Answer, OpError, Operation, Request};
+use futures_util::stream::try_unfold;
+use mks_logic::event::{Answer, Operation, Request};
 use mks_logic::id::PartitionId;
 use mks_logic::page::{Listed, Span};
 use std::ops::Range;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 /// Keys, and bytes of them, after which a step is over; and the time after which it is over in any case.
 const STEP_KEYS: usize = 1_000;
-const STEP_BYTES: u64 = 512 << 10;
+const STEP_BYTES: usize = 512 << 10;
 const STEP_TIME: Duration = Duration::from_millis(200);
-/// How long a page is tried again, and the pause between two tries.
+/// A page that would make a step larger begins the next one: gRPC clients refuse messages above 4 MiB.
+const STEP_BYTES_MAX: usize = 2 << 20;
+/// How long a page is tried again.
 const PATIENCE: Duration = Duration::from_secs(30);
-const AGAIN: Duration = Duration::from_millis(200);
-/// A client that reads nothing for so long loses its scan, so that others get its place.
-const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a client wants to read.
 #[derive(Clone, Debug)]
@@ -86,13 +86,16 @@ impl Scan {
     async fn next(&mut self) -> Result<Step, Fault> {
         let begun = Instant::now();
         let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0 };
-        let mut bytes = 0;
+        let (mut bytes, seals) = (0, self.handle.seals(&self.walk.request));
         loop {
-            let (seals, answer) = self.page(STEP_KEYS - step.found.len()).await?;
+            let answer = self.page(STEP_KEYS - step.found.len()).await?;
             let Answer::Listed { found, count, rest, read_bytes } = answer else { return Err(Fault::wrong_answer()) };
             self.handle.scans.pace().read(read_bytes).await;
             self.pace.read(read_bytes).await;
-            bytes += found.iter().flat_map(|found| &found.versions).map(|v| v.value_bytes() as u64 + 64).sum::<u64>();
+            bytes += found.iter().map(Listed::bytes).sum::<usize>();
+            if bytes > STEP_BYTES_MAX && !step.found.is_empty() {
+                return Ok(step);
+            }
             step.found.extend(found);
             step.count += count;
             self.walk.limit = self.walk.limit.saturating_sub(count);
@@ -118,60 +121,22 @@ impl Scan {
         }
     }
 
-    /// Reads until the client has all keys, or goes away. The next step is read while the client takes the one before,
-    /// and no sooner.
+    /// Reads until the client has all keys, or goes away.
     #[must_use]
-    pub fn stream(mut self, stopping: Stopping) -> ReceiverStream<Result<(Step, Seals), Fault>> {
-        let (sender, receiver) = mpsc::channel(1);
-        tokio::spawn(async move {
-            let stops = stopping.wait();
-            tokio::pin!(stops);
-            loop {
-                let step = tokio::select! {
-                    step = self.next() => step,
-                    () = &mut stops => Err(Fault::new(
-                        Reason::Busy,
-                        "this node is stopping. Continue the scan through another node, with the last `next`",
-                    )),
-                    () = sender.closed() => return,
-                };
-                let ended = self.walk.limit == 0 || step.as_ref().map_or(true, |step| step.next.is_empty());
-                let seals = self.seals();
-                let sent = timeout(READ_TIMEOUT, sender.send(step.map(|step| (step, seals)))).await;
-                if ended || !matches!(sent, Ok(Ok(()))) {
-                    return;
-                }
-            }
+    pub fn stream(self, stopping: Stopping) -> Parts<(Step, Seals)> {
+        let steps = try_unfold(Some(self), |scan| async {
+            let Some(mut scan) = scan else { return Ok(None) };
+            let (step, seals) = (scan.next().await?, scan.handle.seals(&scan.walk.request));
+            let goes_on = scan.walk.limit > 0 && !step.next.is_empty();
+            Ok(Some(((step, seals), goes_on.then_some(scan))))
         });
-        ReceiverStream::new(receiver)
+        deliver(steps, stopping)
     }
 
-    /// What seals contexts of these keys.
-    fn seals(&self) -> Seals {
-        self.handle.seals(&self.walk.request)
-    }
-
-    async fn page(&mut self, room: usize) -> Result<(Seals, Answer), Fault> {
-        let until = Instant::now() + PATIENCE;
+    async fn page(&mut self, room: usize) -> Result<Answer, Fault> {
         if let Operation::List(listing) = &mut self.walk.request.operation {
             listing.limit = self.walk.limit.min(room as u64).max(1) as u32;
         }
-        loop {
-            let seals = self.seals();
-            let error = match self.handle.call(self.walk.request.clone()).await {
-                Ok(answer) => return Ok((seals, answer)),
-                Err(OpError::UnknownKeyspace(_)) => {
-                    let message = "the keyspace was dropped while it was read; the keys before are those that it had";
-                    return Err(Fault::new(Reason::UnknownKeyspace, message));
-                }
-                Err(error) => error,
-            };
-            let fault = Fault::from(error);
-            let passes = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);
-            if !passes || Instant::now() >= until {
-                return Err(fault);
-            }
-            sleep(AGAIN).await;
-        }
+        call_patiently(&self.handle, &self.walk.request, PATIENCE).await
     }
 }

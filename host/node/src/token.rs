@@ -7,14 +7,18 @@
 //! The tag is over the version, the cluster, the keyspace, the key and the context, under a key that is derived from
 //! the cluster key. A context that nobody gave could name writes that are still to come, and they would vanish; so a
 //! token that was changed, made up, or given for another key or by another cluster is an error, never a context.
+//!
+//! Session tokens are `1 | session | tag 4` (see [`Session`]). Their timestamps raise those of writes,
+//! so they have a tag too.
 
 use crate::cursor;
 use bytes::{BufMut, Bytes};
 use mks_logic::cluster::State;
 use mks_logic::context::Context;
-use mks_logic::event::{Operation, Request};
+use mks_logic::event::{Answer, Operation, Reply, Request};
 use mks_logic::id::Key;
 use mks_logic::page::Span;
+use mks_logic::session::Session;
 use std::fmt;
 use std::sync::Arc;
 
@@ -23,9 +27,11 @@ pub const TOKEN_BYTES_MAX: usize = 128 << 10;
 
 const FORMAT: u8 = 1;
 const TAG: usize = blake3::OUT_LEN;
+const SESSION_TAG: usize = 4;
 
 /// Separates tokens from every other use of the cluster key.
 const KEY_CONTEXT: &str = "my-key-store 2026-11 causal context tokens, format 1";
+const SESSION_KEY_CONTEXT: &str = "my-key-store 2026-12 session tokens, format 1";
 
 /// Why bytes are no token of ours.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -44,6 +50,7 @@ pub enum BadToken {
 /// Seals and opens the tokens of one cluster.
 pub struct Tokens {
     key: [u8; blake3::KEY_LEN],
+    session_key: [u8; blake3::KEY_LEN],
 }
 
 impl fmt::Debug for Tokens {
@@ -56,7 +63,10 @@ impl Tokens {
     /// `cluster_key` is the secret that all nodes share: a token of one is good at every other.
     #[must_use]
     pub fn new(cluster_key: &[u8; 32]) -> Self {
-        Self { key: blake3::derive_key(KEY_CONTEXT, cluster_key) }
+        Self {
+            key: blake3::derive_key(KEY_CONTEXT, cluster_key),
+            session_key: blake3::derive_key(SESSION_KEY_CONTEXT, cluster_key),
+        }
     }
 
     /// The token of a context.
@@ -89,6 +99,25 @@ impl Tokens {
         Context::from_bytes(sealed.slice(1..)).map_err(|_| BadToken::Format)
     }
 
+    /// The token of a session: 201 bytes at most.
+    #[must_use]
+    pub fn seal_session(&self, cluster: u128, session: &Session) -> Bytes {
+        let content = session.to_bytes();
+        let tag =
+            blake3::Hasher::new_keyed(&self.session_key).update(&cluster.to_be_bytes()).update(&content).finalize();
+        [&[FORMAT], &content[..], &tag.as_bytes()[..SESSION_TAG]].concat().into()
+    }
+
+    /// The session of a token; the format byte alone begins one. `None`: this cluster did not make the token.
+    #[must_use]
+    pub fn open_session(&self, cluster: u128, token: &[u8]) -> Option<Session> {
+        if token == [FORMAT] {
+            return Some(Session::default());
+        }
+        let session = Session::from_bytes(token.get(1..token.len().checked_sub(SESSION_TAG)?)?)?;
+        (self.seal_session(cluster, &session) == token).then_some(session)
+    }
+
     fn tag(&self, cluster: u128, key: &Key, sealed: &[u8]) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(&cluster.to_be_bytes()).update(&key.keyspace.0.to_be_bytes());
@@ -99,8 +128,7 @@ impl Tokens {
     }
 }
 
-/// What turns the contexts in the reply to one request into tokens: the keys that they are for. Nothing, where none of
-/// the keyspaces is causal.
+/// Makes the tokens in the reply to one request. It is empty where the reply has none.
 #[derive(Debug, Default)]
 pub struct Seals(Option<Box<Sealing>>);
 
@@ -111,27 +139,50 @@ struct Sealing {
     keys: Vec<Key>,
     /// Of a page of a list: any part of the list, and whether it is a scan.
     list: Option<(Span, bool)>,
+    session: Option<Box<Session>>,
 }
 
 impl Seals {
     /// For the reply to this request.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
-        let causal = |key: &Key| state.keyspaces.get(&key.keyspace).is_some_and(|keyspace| keyspace.causal);
+        let has_token = |key: &Key| {
+            request.session.is_some() || state.keyspaces.get(&key.keyspace).is_some_and(|keyspace| keyspace.causal)
+        };
         let sealing = |keys, list| {
-            Self(Some(Box::new(Sealing { tokens: Arc::clone(tokens), cluster: state.cluster, keys, list })))
+            let (tokens, session) = (Arc::clone(tokens), request.session.clone());
+            Self(Some(Box::new(Sealing { tokens, cluster: state.cluster, keys, list, session })))
         };
         let keys = match &request.operation {
             Operation::List(listing) => return sealing(Vec::new(), Some((listing.span.clone(), listing.scans))),
-            Operation::Put { key, .. } | Operation::Get { key } | Operation::Delete { key } if causal(key) => {
+            Operation::Watch(_) => Vec::new(),
+            Operation::Put { key, .. } | Operation::Get { key } | Operation::Delete { key } if has_token(key) => {
                 vec![key.clone()]
             }
-            Operation::Batch { items } if items.iter().any(|item| causal(&item.key)) => {
+            Operation::Batch { items } if items.iter().any(|item| has_token(&item.key)) => {
                 items.iter().map(|item| item.key.clone()).collect()
             }
             _ => return Self::default(),
         };
         sealing(keys, None)
+    }
+
+    /// The session token after this reply; empty: the request had none.
+    #[must_use]
+    pub fn seal_session(&self, reply: &Reply) -> Bytes {
+        let Some(Sealing { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {
+            return Bytes::new();
+        };
+        let replies = if let Ok(Answer::Batch { replies }) = reply { replies } else { std::slice::from_ref(reply) };
+        let mut session = Session::clone(session);
+        for (key, reply) in keys.iter().zip(replies) {
+            match reply {
+                Ok(Answer::Written { written, .. }) => session.wrote(key, *written),
+                Ok(Answer::Found { latest, .. }) => session.read(key, *latest),
+                _ => {}
+            }
+        }
+        tokens.seal_session(*cluster, &session)
     }
 
     /// The token of what was seen of one key of a page; empty: there is none.
@@ -175,6 +226,27 @@ mod tests {
 
     fn context() -> Context {
         (5..9).map(|counter| Dot { node: NodeId(1), incarnation: Incarnation(2), counter }).collect()
+    }
+
+    /// Clients keep session tokens over upgrades.
+    #[test]
+    fn a_session_token_keeps_its_form_has_at_most_201_bytes_and_opens_only_unchanged() {
+        let (tokens, mut session) = (Tokens::new(&[1; 32]), Session::default());
+        let mut write = |number: u64| {
+            let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
+            session.wrote(&key, mks_logic::time::Hlc::from_ms(1_790_000_000_000 + number));
+            tokens.seal_session(7, &session)
+        };
+        assert_eq!(mks_proto::context_text::to_text(&write(0)), "AQAAAAAAAABsUMSgaZkSbGkhPxGV");
+        let all: Vec<Bytes> = (1..100).map(write).collect();
+        let token = all.last().unwrap();
+        assert_eq!((token.len(), tokens.open_session(7, token)), (201, Some(session)));
+        assert_eq!(tokens.open_session(8, token), None);
+        for at in 2..token.len() {
+            let mut changed = token.to_vec();
+            changed[at] ^= 1;
+            assert_eq!((tokens.open_session(7, &changed), tokens.open_session(7, &token[..at])), (None, None));
+        }
     }
 
     #[test]

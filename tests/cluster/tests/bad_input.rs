@@ -194,7 +194,7 @@ async fn sizes_beyond_a_limit_are_refused_and_sizes_at_it_are_not() {
     for (count, size, fine) in [(1_000, 10, true), (1_001, 10, false), (10, 2 << 20, false)] {
         let request = BatchRequest { items: (0..count).map(|i| item(size, i)).collect(), options: None };
         match client.batch(request).await {
-            Ok(BatchResponse { results }) => {
+            Ok(BatchResponse { results, .. }) => {
                 assert!(fine, "{count} items of {size} bytes were taken");
                 let good = |r: &&_| matches!(r, mks_proto::v1::BatchResult { result: Some(ItemResult::Written(_)) });
                 assert_eq!(results.iter().filter(good).count(), count, "{:?}", results.first());

@@ -6,20 +6,24 @@ use std::sync::OnceLock;
 
 const PACKAGES: [&str; 5] = ["grpcio", "grpcio-tools", "grpcio-reflection", "googleapis-common-protos", "requests"];
 
-/// Runs one of the scripts in `python/` with modules that are made from the protos. It must end with the word "fine".
+/// Runs one of the scripts in `python/`. It must end with the word "fine".
 fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
+    prints(test, cluster, &Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script), arguments, "fine");
+}
+
+/// Runs a program with modules that are made from the protos.
+fn prints(test: &str, cluster: &Cluster, program: &Path, arguments: &[&str], expected: &str) {
     static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let venv = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-clients");
     let python = match PYTHON.get_or_init(|| python_venv(&venv, &PACKAGES)) {
         Ok(python) => python,
         Err(reason) => return skipped(test, reason),
     };
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (python_path, program) = (python_modules(python, &cluster.path("generated")), here.join("python").join(script));
+    let python_path = python_modules(python, &cluster.path("generated"));
     let command = [&*python_path, &python.to_string_lossy(), &program.to_string_lossy()];
     let client = run("env", &[&command, arguments].concat(), b"");
     assert_eq!(client.status, 0, "{client:?}");
-    assert!(client.text().contains("fine"), "{client:?}");
+    assert!(client.text().contains(expected), "{client:?}");
 }
 
 fn addresses(cluster: &Cluster) -> [String; 3] {
@@ -48,4 +52,16 @@ fn python_clients_hear_why_something_is_too_large() {
     let node = cluster.node(1);
     let test = "python_clients_hear_why_something_is_too_large";
     python(test, &cluster, "sizes.py", &[&node.client_address().to_string(), &node.url("")]);
+}
+
+#[test]
+fn the_python_example_of_the_manual_prints_what_its_page_shows() {
+    let cluster = Cluster::of(3);
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");
+    let page = std::fs::read_to_string(docs.join("python.md")).unwrap();
+    let block = |kind: &str| page.split_once(&format!("```{kind}\n")).unwrap().1.split_once("```").unwrap().0;
+    let (program, config) = (cluster.path("notes.py"), docs.join("retry-all.json"));
+    std::fs::write(&program, block("python")).unwrap();
+    let arguments = [&cluster.addresses(), &*config.to_string_lossy()];
+    prints("the_python_example_of_the_manual", &cluster, &program, &arguments, block("text"));
 }

@@ -86,7 +86,7 @@ fn number(word: &str) -> u64 {
 }
 
 /// `./dev scale`: nodes join and get their share, or hand it over and leave.
-async fn scale(cluster: &mut Cluster, count: u64) {
+pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
     let present = cluster.nodes().map(Node::running).filter(|runs| *runs).count() as u64;
     let changed: Vec<u64> = (present.min(count) + 1..=present.max(count)).collect();
     let wish = if count > present { "accept" } else { "leave" };

@@ -164,6 +164,7 @@ impl Clients {
             sloppy: writes && self.sloppy.chance(site.plan.sloppy_percent),
             node_confirms: None,
             connection: 1 + client as u64,
+            session: None,
         };
         let request = self.page_of(request, node, site);
         let ticket = self.ask(Some(client), node, (request.clone(), saw), site);
@@ -355,7 +356,7 @@ fn coordinates(request: &Request, machine: &Machine) -> bool {
         }
         // Whoever is no owner hands it to the one that knows it.
         Operation::Apply { .. } => true,
-        Operation::Get { .. } | Operation::View { .. } | Operation::Batch { .. } | Operation::List(_) => false,
+        _ => false,
     }
 }
 
@@ -391,7 +392,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Act)> {
             items.iter().map(|i| (&i.key, Act::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
         // Its keys are those of the run.
-        Operation::List(_) => Vec::new(),
+        Operation::List(_) | Operation::Watch(_) => Vec::new(),
     }
 }
 

@@ -19,6 +19,7 @@ use mks_logic::message::{Message, PageOutcome};
 use mks_logic::page::{Listing, Page, PageAsk, Show, Span};
 use mks_logic::quorum::Spread;
 use mks_logic::request::{Answer, Operation};
+use mks_logic::time::Hlc;
 use mks_logic::version::Version;
 
 /// Runs with such clients, percent.
@@ -91,7 +92,8 @@ pub(crate) fn answers(asked: &Asked, listing: &Listing, reply: &Reply, site: &Si
             Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()) }
         } else {
             // A page has no context of absent keys: their next write begins with a get.
-            Answer::Found { versions, context: shown.filter(|_| causal).and_then(|found| found.context.clone()) }
+            let context = shown.filter(|_| causal).and_then(|found| found.context.clone());
+            Answer::Found { versions, context, latest: Hlc::ZERO }
         };
         Some((*at, Ok(answer)))
     };
@@ -141,7 +143,7 @@ impl World {
     /// Messages that a node of an earlier release can't read, or that a deliberate bug answers. True: that is all.
     pub(crate) fn answers_page(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
-            Message::Forward { request, .. } => matches!(request.operation, Operation::List(_)),
+            Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),
             _ => false,
         };
         if self.site.machine(to).level == 0 {

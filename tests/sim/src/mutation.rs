@@ -150,6 +150,16 @@ mutations! {
     ScanSkipsBucket, "scan-skips-bucket";
     /// A node that does not own a partition shows what its own disk has of it.
     ScanOldOwner, "scan-old-owner";
+    /// The cursor of a watcher passes an entry of the change log that it has not received.
+    FollowSkips, "follow-skips";
+    /// A watcher takes epochs for complete that are not sealed yet.
+    SinceEarly, "since-early";
+    /// A watcher keeps its keys although tombstones that it has not seen were purged.
+    PurgedUnseen, "purged-unseen";
+    /// A session token does not list the writes of its client.
+    SessionForgets, "session-forgets";
+    /// A read of a session keeps waiting for a key whose tombstone was purged.
+    SessionWaitsForPurged, "session-waits-for-purged";
 }
 
 impl Site {

@@ -78,6 +78,8 @@ pub struct Plan {
     pub neighbour: bool,
     /// Clients ask for pages of keys as well.
     pub lists: bool,
+    /// Some clients watch keys.
+    pub watched: bool,
     /// Keys, clients, and requests of all clients together.
     pub keys: u64,
     /// See [`Plan::keys`].
@@ -205,6 +207,7 @@ impl Plan {
             once: false,
             neighbour: false,
             lists: false,
+            watched: false,
             keys: dice.between(1, 7),
             clients,
             operations,
@@ -235,6 +238,12 @@ impl Plan {
         .drops()
         .lists()
         .possible()
+        .watchers()
+    }
+
+    /// Whether timestamps alone decide between versions.
+    pub(crate) fn last_write_wins(&self) -> bool {
+        !self.workload.is_causal() && !self.workload.is_joined()
     }
 
     /// Epochs end while clients are at work, so that much is sealed and purged under faults; not so fast that nobody
@@ -410,6 +419,7 @@ impl Plan {
             weak_percent: 0,
             sloppy_percent: 0,
             lists: false,
+            watched: false,
             faults,
             every_us: 2_000 * MS,
             lasting_us: 1_000 * MS,
@@ -460,6 +470,7 @@ impl Plan {
             once: false,
             neighbour: false,
             lists: false,
+            watched: false,
             keys: 12,
             clients: 3,
             operations: 500,

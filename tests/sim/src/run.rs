@@ -8,7 +8,6 @@ use crate::trace::Keep;
 use crate::workloads::Known;
 use crate::world::World;
 use bytes::Bytes;
-use mks_logic::event::Input;
 use mks_logic::id::NodeId;
 use mks_logic::request::Request;
 use std::collections::BTreeMap;
@@ -145,6 +144,7 @@ fn liveness(world: &mut World) {
     world.site.phase = Phase::Liveness;
     let (keys, workload) = (world.site.keys.clone(), world.site.plan.workload);
     let nodes: Vec<NodeId> = world.site.present().map(|machine| machine.id).collect();
+    world.end_watchers(&nodes);
     for (i, key) in keys.iter().enumerate() {
         let mine = |node: &&NodeId| i == 0 || node.0 % keys.len() as u64 == i as u64;
         for node in nodes.iter().filter(mine).copied() {
@@ -169,10 +169,7 @@ fn liveness(world: &mut World) {
     world.advance((DEADLINE_MS + 200) * MS);
     if moves || workload.is_merged() {
         // What nobody acknowledged is owed to nobody who owns its key only since then.
-        for round in 0..2 * nodes.len() {
-            world.step(nodes[round % nodes.len()], Input::Repair { partition: None });
-            world.advance(500 * MS);
-        }
+        world.repair_all(&nodes);
     }
     if workload.is_merged() {
         world.site.last_looks_us = world.site.now_us;

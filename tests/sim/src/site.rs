@@ -1,5 +1,6 @@
 //! Everything of a run that invariants may look at.
 
+use crate::dice::Dice;
 use crate::history::History;
 use crate::log::Log;
 use crate::machine::Machine;
@@ -43,6 +44,8 @@ pub struct Site {
     pub history: History,
     /// Requests without a reply.
     pub waiting: usize,
+    /// Watchers that did not catch up after the faults.
+    pub watchers_behind: usize,
     /// A machine was lost for good, or declared so.
     pub buried: bool,
     /// Several clocks were far ahead, as some node may still believe.
@@ -78,6 +81,13 @@ impl Site {
     /// Machines that are not off for good.
     pub fn present(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| !machine.gone)
+    }
+
+    /// A random running node of the present release.
+    pub(crate) fn any_upgraded(&self, dice: &mut Dice) -> Option<NodeId> {
+        let upgraded = self.present().filter(|machine| machine.node.is_some() && machine.level > 0);
+        let nodes: Vec<NodeId> = upgraded.map(|machine| machine.id).collect();
+        (!nodes.is_empty()).then(|| dice.pick(&nodes))
     }
 
     /// What is asked for of the members is done, everywhere; or what is not.

@@ -2,10 +2,9 @@
 
 use crate::clients::Clients;
 use crate::dice::Dice;
-use crate::drops::is_trial;
 use crate::fault::Fault;
 use crate::history::{History, Saw};
-use crate::invariants::{self, Invariant, Replied, Verdict};
+use crate::invariants::{self, Invariant, Verdict};
 use crate::lists;
 use crate::log::{self, KEYSPACE, Log, NEIGHBOUR, PARTITION_BITS};
 use crate::machine::Machine;
@@ -14,16 +13,18 @@ use crate::network::{Frame, Network};
 use crate::plan::{MS, Plan, part};
 use crate::rules::{Rules, rehearse};
 use crate::run::{Report, Violation};
+use crate::sessions::Sessions;
 use crate::site::{Phase, Site};
 use crate::trace::{Keep, Trace};
 use crate::trouble::End;
+use crate::watchers::Watcher;
 use bytes::Bytes;
 use mks_logic::cluster::Entry;
 use mks_logic::event::{Effect, Input, ListJob, MoveJob, ReadJob, Ticket, WriteJob};
 use mks_logic::id::{Incarnation, Key, NodeId};
 use mks_logic::message::{Message, ReadOutcome, Refused, WriteOutcome};
 use mks_logic::replica;
-use mks_logic::request::{Reply, Request};
+use mks_logic::request::Request;
 use mks_logic::sync;
 use mks_logic::time::Clocks;
 use std::cmp::Reverse;
@@ -78,6 +79,8 @@ pub(crate) enum Event {
     Lead,
     Idle,
     Client(usize),
+    /// The watcher that still has this ticket polls.
+    Poll(Ticket),
     Start {
         node: NodeId,
     },
@@ -149,6 +152,8 @@ pub struct World {
     pub trace: Trace,
     /// The first violation: the run ends with it.
     pub violation: Option<Violation>,
+    pub(crate) sessions: Sessions,
+    pub(crate) watchers: Vec<Watcher>,
     pub(crate) net: Network,
     pub(crate) fault_dice: Vec<Dice>,
     pub(crate) dice: Dice,
@@ -186,6 +191,7 @@ impl World {
             keys: (0..plan.keys).map(key).collect(),
             history: History::default(),
             waiting: 0,
+            watchers_behind: 0,
             buried: false,
             many_ahead: false,
             w_least: plan.quorums.2,
@@ -202,6 +208,8 @@ impl World {
             report: Report::default(),
             trace: Trace::new(keep),
             violation: None,
+            sessions: Sessions::new(plan),
+            watchers: Vec::new(),
             net: Network::new(plan.machines() as usize),
             fault_dice: (0..Fault::ALL.len() as u64).map(|i| Dice::new(seed, part::FAULTS + i)).collect(),
             dice: Dice::new(seed, part::NET),
@@ -239,6 +247,7 @@ impl World {
         for client in 0..plan.clients {
             self.schedule(50 * MS, Event::Client(client));
         }
+        self.start_watchers();
         self.schedule(0, Event::Idle);
         self.schedule(plan.epoch_us, Event::Epoch);
         if plan.away_us > 0 {
@@ -273,7 +282,7 @@ impl World {
         self.advance_while(end, |_| true);
     }
 
-    fn advance_while(&mut self, end: u64, goes_on: impl Fn(&Self) -> bool) {
+    pub(crate) fn advance_while(&mut self, end: u64, goes_on: impl Fn(&Self) -> bool) {
         while self.violation.is_none() && goes_on(self) {
             let wake = |m: &Machine| (m.wake_us.max(m.paused_until), m.id);
             let wake = self.site.machines.iter().filter(|m| m.wake_us < u64::MAX).map(wake).min();
@@ -293,6 +302,14 @@ impl World {
                     return;
                 }
             }
+        }
+    }
+
+    /// Lets each of these nodes compare all its partitions with their other owners, twice.
+    pub(crate) fn repair_all(&mut self, nodes: &[NodeId]) {
+        for node in nodes.iter().chain(nodes) {
+            self.step(*node, Input::Repair { partition: None });
+            self.advance(500 * MS);
         }
     }
 
@@ -407,6 +424,7 @@ impl World {
                 self.schedule(self.site.plan.idle_us, Event::Idle);
             }
             Event::Client(client) => self.client(client),
+            Event::Poll(ticket) => self.poll(ticket),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.fault(fault),
             Event::Epoch => self.epoch(),
@@ -559,40 +577,5 @@ impl World {
             self.die_soon(id, delay);
         }
         self.commit_soon(id);
-    }
-
-    fn client(&mut self, client: usize) {
-        match self.clients.next(client, &mut self.site) {
-            Some((node, ticket, mut request)) => {
-                let writes = !request.operation.reads();
-                request.sloppy |= writes && self.site.plan.mutation == Some(Mutation::HintsCount);
-                let until = self.machine(node).paused_until.saturating_sub(self.site.now_us);
-                let input = Input::Client { ticket, request };
-                if until > 0 {
-                    self.local(node, until, Local::Input(Box::new(input)));
-                } else {
-                    self.step(node, input);
-                }
-            }
-            None => self.schedule(10 * MS, Event::Client(client)),
-        }
-    }
-
-    fn replied(&mut self, id: NodeId, ticket: Ticket, reply: &Reply) {
-        if is_trial(ticket) {
-            return;
-        }
-        let asked = self.clients.replied(ticket, reply, &mut self.site);
-        let replied = Replied::new(id, asked.as_ref(), reply, &self.site);
-        self.check(|invariant, site| invariant.replied(site, &replied));
-        let Some(asked) = &asked else { return };
-        let answers = asked.answers(reply, &self.site);
-        let good = answers.iter().filter(|(_, reply)| reply.is_ok()).count() as u64;
-        self.report.good += good;
-        self.report.bad += answers.len() as u64 - good;
-        if let Some(client) = asked.client {
-            let pause = self.clients.pause(&self.site.plan);
-            self.schedule(pause, Event::Client(client));
-        }
     }
 }

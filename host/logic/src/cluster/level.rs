@@ -13,7 +13,7 @@ use alloc::format;
 ///
 /// - 0: the first release.
 /// - 1: a state is stored with its level in front; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
-///   [`LISTS_LEVEL`].
+///   [`QUERIES_LEVEL`].
 pub const LEVEL: u32 = 1;
 
 /// From this level on, a process that opens its data directory gets the addresses that it names, and a member that had
@@ -26,8 +26,8 @@ pub const DROP_LEVEL: u32 = 1;
 /// From this level on, a plugin that failed too often runs again by itself, once.
 pub const PAUSE_LEVEL: u32 = 1;
 
-/// From this level on, a node reads pages of its records for others: see [`crate::page`].
-pub const LISTS_LEVEL: u32 = 1;
+/// From this level on, a node serves pages ([`crate::page`]), watches and session tokens for other nodes.
+pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
     /// Members that were not declared dead: the level waits for them.

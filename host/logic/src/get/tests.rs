@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::testing::{CARTS, LWW, Rules, formed, key, version};
-use crate::time::Hlc;
 
 const ME: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -35,7 +34,7 @@ fn refuses(op: &mut ReadOp, node: NodeId) -> Next {
 /// The stamp that the reader gets.
 fn sees(next: Next) -> u64 {
     match next {
-        Next::Done(Ok(Answer::Found { versions, context: None })) => versions[0].written.0,
+        Next::Done(Ok(Answer::Found { versions, context: None, .. })) => versions[0].written.0,
         other => panic!("{other:?}"),
     }
 }
@@ -115,6 +114,16 @@ fn who_refused_may_still_answer() {
 }
 
 #[test]
+fn a_read_of_a_session_asks_more_owners_until_one_has_what_the_session_saw() {
+    assert_eq!(sees(holds(&mut op(1).at_least(Hlc(6)), ME, 6)), 6);
+    let mut op = op(1).at_least(Hlc(6));
+    assert_eq!(holds(&mut op, ME, 5), Next::Ask(vec![(N2, Want::Digest), (N3, Want::Digest)]));
+    assert_eq!((digest(&mut op, N2, 5), op.timed_out()), (Next::Wait, OpError::BehindSession));
+    assert_eq!(digest(&mut op, N3, 6), Next::Ask(vec![(N3, Want::Record)]));
+    assert_eq!(sees(holds(&mut op, N3, 6)), 6);
+}
+
+#[test]
 fn strangers_count_for_nothing() {
     let mut op = op(1);
     assert_eq!(holds(&mut op, NodeId(9), 5), Next::Wait);
@@ -133,7 +142,7 @@ fn expired_and_deleted_versions_are_not_shown() {
     assert_eq!((shown(&mut op, 999), shown(&mut op, 1_000)), (1, 0));
     let deleted = Record::of(version(1, 2, Hlc(6), None));
     let next = hear(&mut op, ME, ReadOutcome::Record(deleted));
-    assert_eq!(next, Next::Done(Ok(Answer::Found { versions: Vec::new(), context: None })));
+    assert_eq!(next, Next::Done(Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc(6) })));
 }
 
 fn mends(op: &mut ReadOp) -> Vec<(NodeId, bool, Vec<u64>)> {

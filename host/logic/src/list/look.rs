@@ -22,6 +22,19 @@ pub fn page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) {
     let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
     let known = ask.known.iter().zip(0..).map(|(print, i)| (*print, i)).collect();
     let mut reading = Reading { ask, known, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
+    if let Some(keys) = &ask.only {
+        for engine_key in keys.iter().filter(|engine_key| span.holds(engine_key)) {
+            let flow = match ports.store.get(Table::Records, engine_key) {
+                Ok(Some(value)) => reading.take(engine_key, &value),
+                Ok(None) => reading.add(engine_key, Record::default(), 0),
+                Err(error) => return (PageOutcome::Refused(refusal(&error)), None),
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        return reading.outcome();
+    }
     while at < end {
         let mut elsewhere = None;
         let mut visit = |engine_key: &[u8], value: &[u8]| {
@@ -83,6 +96,10 @@ impl Reading<'_> {
                 return ControlFlow::Break(());
             }
         };
+        self.add(engine_key, record, value.len())
+    }
+
+    fn add(&mut self, engine_key: &[u8], record: Record, stored_bytes: usize) -> ControlFlow<()> {
         if self.read >= READ_BYTES_MAX || self.page.rows.len() >= self.ask.records_max.max(1) as usize {
             return self.stop();
         }
@@ -95,7 +112,7 @@ impl Reading<'_> {
             self.bytes += bytes;
             self.page.rows.push(Row { engine_key: Bytes::copy_from_slice(engine_key), print, record });
         }
-        self.read += engine_key.len() + value.len();
+        self.read += engine_key.len() + stored_bytes;
         let last = self.last.get_or_insert_default();
         last.clear();
         last.extend_from_slice(engine_key);

@@ -4,7 +4,7 @@ use super::Node;
 use super::guest::quarantine;
 use crate::context::Context;
 use crate::id::{Key, KeyspaceId};
-use crate::page::{Listing, Show};
+use crate::page::{Show, Span};
 use crate::request::{Item, OpError, Operation, Request};
 use crate::time::Now;
 use alloc::format;
@@ -38,7 +38,11 @@ impl Node {
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, ("the operation", operation)),
             Operation::View { key, question } => self.check_typed(request, key, ("the question", question)),
-            Operation::List(listing) => self.check_list(request, listing),
+            Operation::List(listing) if listing.limit == 0 => {
+                Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
+            }
+            Operation::List(listing) => self.check_span(request, &listing.span, listing.show),
+            Operation::Watch(poll) => self.check_span(request, &poll.span, poll.show),
         }
     }
 
@@ -77,8 +81,10 @@ impl Node {
         if items.is_empty() {
             return Err(OpError::Invalid("the batch is empty".into()));
         }
-        let check = |item: &Item| self.check_write(request, &item.key, item.value.as_ref(), item.context.as_ref());
-        items.iter().try_for_each(check)
+        items.iter().try_for_each(|item| {
+            self.check_write(request, &item.key, item.value.as_ref(), item.context.as_ref())?;
+            self.check_lifetime(&item.key, item.expires_ms)
+        })
     }
 
     fn check_write(
@@ -91,16 +97,8 @@ impl Node {
         too_large("the value", value.map_or(0, Bytes::len), self.limits.value_bytes_max)?;
         self.check_plain(key)?;
         self.check_key(request, key)?;
-        let keyspace = self.keyspace(key.keyspace)?;
-        let lives = [request.ttl_ms, request.expires_ms].into_iter().flatten().any(|ms| ms > 0);
-        if !keyspace.takes_lifetimes() && lives {
-            return Err(OpError::Invalid(format!(
-                "keyspace {:?} has the resolver {}, with which an expired value could win over a later one. Nothing \
-                 was written; send the write without a lifetime",
-                keyspace.name, keyspace.resolver
-            )));
-        }
-        match (keyspace.causal, context) {
+        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))?;
+        match (self.keyspace(key.keyspace)?.causal, context) {
             (false, Some(_)) => Err(OpError::Invalid(
                 "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \
                  or create a causal keyspace"
@@ -109,6 +107,19 @@ impl Node {
             (true, None) if value.is_none() => Err(OpError::ContextNeeded),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses a lifetime or a time of expiry where values can have none.
+    fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
+        let keyspace = self.keyspace(key.keyspace)?;
+        if !keyspace.takes_lifetimes() && ms.is_some_and(|ms| ms > 0) {
+            return Err(OpError::Invalid(format!(
+                "keyspace {:?} has the resolver {}, with which an expired value could win over a later one. Nothing \
+                 was written; send the write without a lifetime",
+                keyspace.name, keyspace.resolver
+            )));
+        }
+        Ok(())
     }
 
     fn check_plain(&self, key: &Key) -> Result<(), OpError> {
@@ -132,13 +143,15 @@ impl Node {
         self.check_quorum(request, key.keyspace)
     }
 
-    fn check_list(&self, request: &Request, listing: &Listing) -> Result<(), OpError> {
-        if listing.span.partition.0 >> self.state.partition_bits != 0 || listing.limit == 0 {
-            return Err(OpError::Invalid("the page that was asked for makes no sense; nothing was read".into()));
+    fn check_span(&self, request: &Request, span: &Span, show: Show) -> Result<(), OpError> {
+        if span.partition.0 >> self.state.partition_bits != 0 {
+            return Err(OpError::Invalid(format!(
+                "this cluster has no partition {}; nothing was read",
+                span.partition
+            )));
         }
-        self.check_quorum(request, listing.span.keyspace)?;
-        let keyspace = self.keyspace(listing.span.keyspace)?;
-        if listing.show == Show::Values { quarantine(keyspace) } else { Ok(()) }
+        self.check_quorum(request, span.keyspace)?;
+        if show == Show::Values { quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
     }
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
@@ -174,5 +187,6 @@ pub(super) fn request_bytes(request: &Request) -> usize {
         Operation::Apply { key, operation: text } | Operation::View { key, question: text } => of(key, Some(text)),
         Operation::Batch { items } => items.iter().map(|i| of(&i.key, i.value.as_ref()) + context(&i.context)).sum(),
         Operation::List(listing) => listing.span.start.len() + listing.span.end.len(),
+        Operation::Watch(poll) => poll.span.start.len() + poll.span.end.len(),
     }
 }

@@ -35,12 +35,19 @@ impl Node {
         self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
     }
 
-    fn start(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) -> Result<(), OpError> {
+    fn start(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
         let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
         let reads = request.operation.reads();
-        if let Operation::List(_) = &request.operation {
-            return self.start_list(step, waiter, deadline, request);
+        if let Some(session) = request.session.as_ref().filter(|_| reads)
+            && let Some(place) = request.operation.place(self.state.partition_bits)
+        {
+            request.quorum = session.read_quorum(&self.state, place, request.operation.key(), request.quorum);
+        }
+        match &request.operation {
+            Operation::List(_) => return self.start_list(step, waiter, deadline, request),
+            Operation::Watch(_) => return self.start_watch(step, waiter, deadline, request),
+            _ => {}
         }
         let Some(key) = request.operation.key() else {
             self.start_batch(step, waiter, deadline, request);
@@ -68,9 +75,10 @@ impl Node {
             if let Some(id) = self.must_recall(step, &request, step.now.mono_us) {
                 return self.start_recall(step, (waiter, deadline), request, id);
             }
+            let floor = self.session_floor(&request);
             match request.operation {
                 Operation::Get { key } if !policy.role.sees_values() => {
-                    self.start_read(step, waiter, deadline, key, (quorum, request.node_confirms))
+                    self.start_read(step, waiter, deadline, key, (quorum, request.node_confirms), floor)
                 }
                 Operation::Get { .. } | Operation::Apply { .. } | Operation::View { .. } => {
                     self.start_guest(step, waiter, deadline, request, None)
@@ -82,6 +90,12 @@ impl Node {
         } else {
             self.forward(step, waiter, deadline, request, BTreeSet::new())
         }
+    }
+
+    /// The timestamp of the request's key that its session has seen; zero if there is none.
+    fn session_floor(&self, request: &Request) -> Hlc {
+        let seen = request.session.as_ref().zip(request.operation.key());
+        seen.map_or(Hlc::ZERO, |(session, key)| session.floor(&self.state, key))
     }
 
     fn start_batch(&mut self, step: &mut Step<'_>, waiter: Waiter, deadline: MonoUs, request: Request) {
@@ -99,7 +113,11 @@ impl Node {
             let request_id = request.request_id.map(|id| item_id(id, i as u32));
             let deadline_ms = Some(remaining_ms.max(1));
             let expires_ms = expires_ms.or(request.expires_ms);
-            let request = Request { operation, deadline_ms, request_id, context, expires_ms, ..request };
+            // Owners of the first release know only lifetimes.
+            let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
+            let (ttl_ms, session) = (expires_ms.map(left).or(request.ttl_ms), request.session.clone());
+            let request =
+                Request { operation, deadline_ms, request_id, context, ttl_ms, expires_ms, session, ..request };
             if let Err(error) = self.start(step, item, request) {
                 self.reply(step, item, Err(error));
             }
@@ -116,7 +134,7 @@ impl Node {
         basis: Option<Basis>,
     ) -> Result<(), OpError> {
         self.check_coordinates(step.now)?;
-        let unknown = self.forward_unknown(&request);
+        let (unknown, floor) = (self.forward_unknown(&request), self.session_floor(&request));
         let (key, value, operation) = match request.operation {
             Operation::Put { key, value } => (key, Some(value), None),
             Operation::Delete { key } => (key, None, None),
@@ -144,7 +162,7 @@ impl Node {
         }
         let after = if ttl_ms == 0 { 0 } else { step.now.wall_ms.saturating_add(ttl_ms) };
         let expires_ms = request.expires_ms.filter(|_| has_lifetime).unwrap_or(after);
-        let (mut version, mut ordered) = (self.version(step, value, expires_ms, policy, Hlc::ZERO), false);
+        let (mut version, mut ordered) = (self.version(step, value, expires_ms, policy, floor), false);
         if let Some(remembered) = remembered {
             let recalled = claim.is_some();
             let memory = &mut self.memory;
@@ -360,7 +378,7 @@ impl Node {
                 }
                 Some(Kind::Forward { .. }) => self.forward_again(step, tag, peer),
                 Some(Kind::Recall(_)) => self.recall_again(step, tag),
-                Some(Kind::Batch(_) | Kind::Guest(_)) | None => {}
+                Some(Kind::Batch(_) | Kind::Guest(_) | Kind::Watch(_)) | None => {}
             }
         }
     }
@@ -398,6 +416,7 @@ impl Node {
             Some(Kind::Read(op)) => op.timed_out(),
             Some(Kind::List(op)) => op.timed_out(),
             Some(Kind::Recall(op)) => op.timed_out(),
+            Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(Kind::Forward { request, .. }) => self.forward_unknown(request),
             Some(Kind::Guest(op)) if op.thinks() => return self.thought_too_long(step, tag),
             // Its items, or its read, have the same deadline and end it; nothing is left to do here.
@@ -415,11 +434,7 @@ impl Node {
             self.hedges.remove(&(at, tag));
             let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Nobody);
             match waited_for.map(|op| &mut op.kind) {
-                Some(Kind::Read(op)) => {
-                    let next = op.hedge();
-                    self.figures.hedges += 1;
-                    self.read_on(step, tag, next);
-                }
+                Some(Kind::Read(_)) => self.hedge_read(step, tag),
                 Some(Kind::List(op)) if !op.thinks() => {
                     let next = op.hedge();
                     self.list_on(step, tag, next);
@@ -494,6 +509,7 @@ impl Node {
                 }
             }
             Waiter::Guest(tag) => self.guest_read(step, tag, reply),
+            Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
             Waiter::Nobody => {}
         }
     }

@@ -33,12 +33,19 @@ impl Node {
         let turn = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
         let turn = turn as usize;
         let (before, after) = owners.split_at(turn);
-        let lists = matches!(request.operation, Operation::List(_));
-        if lists && !owners.iter().any(|owner| self.lists(*owner)) {
+        let is_query =
+            request.session.is_some() || matches!(request.operation, Operation::List(_) | Operation::Watch(_));
+        if is_query && !owners.iter().any(|owner| self.knows_queries(*owner)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
-        let fit = |o: &&NodeId| self.is_linked(**o) && !tried.contains(o) && (!lists || self.lists(**o));
-        let to = after.iter().chain(before).filter(fit).max_by_key(|o| self.is_alive(**o)).copied();
+        let fit = |o: &&NodeId| self.is_linked(**o) && !tried.contains(o) && (!is_query || self.knows_queries(**o));
+        // A watcher stays with its owner: any other one needs a replay.
+        let followed = match &request.operation {
+            Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
+            _ => None,
+        };
+        let rank = |owner: &&NodeId| (self.is_alive(**owner), Some(**owner) == followed);
+        let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
         let typed = matches!(request.operation, Operation::Apply { .. });
         let id = request.request_id.filter(|_| typed);
         let mut before = id.and_then(|id| self.handed.to(id));

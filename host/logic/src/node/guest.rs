@@ -114,7 +114,7 @@ impl Node {
         let keyspace = op.request.operation.key().map(|key| self.keyspace(key.keyspace));
         let asked = keyspace.map_or(Ok(()), |keyspace| keyspace.and_then(quarantine));
         let (versions, context) = match asked.and(reply) {
-            Ok(Answer::Found { versions, context }) => (versions, context),
+            Ok(Answer::Found { versions, context, .. }) => (versions, context),
             Ok(_) => return,
             Err(error) => return self.finish(step, tag, Err(error)),
         };
@@ -273,7 +273,8 @@ pub(super) fn quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
 
 /// What a reader gets to see of these.
 fn shown(versions: Vec<Version>, context: Option<Context>) -> Answer {
-    Answer::Found { versions: versions.into_iter().filter(|version| !version.is_tombstone()).collect(), context }
+    let versions = versions.into_iter().filter(|version| !version.is_tombstone()).collect();
+    Answer::Found { versions, context, latest: Hlc::ZERO }
 }
 
 /// What a resolver leaves of these. A new value is as late as the latest of them, and lives as long as all of them do.

@@ -3,13 +3,13 @@
 use super::guest::{quarantine, settled};
 use super::own::JobFor;
 use super::{Kind, Node, Op, Step, Waiter};
-use crate::cluster::LISTS_LEVEL;
+use crate::cluster::QUERIES_LEVEL;
 use crate::event::{AskJob, Effect, ListJob, Question, Told};
 use crate::get::ReadOp;
 use crate::id::{Key, NodeId};
 use crate::list::{Found, Interval, ListOp, Next};
 use crate::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
-use crate::page::{Listing, PageAsk, Show};
+use crate::page::{Listing, PageAsk, Show, Span};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::record::Record;
 use crate::replica;
@@ -25,9 +25,9 @@ use bytes::Bytes;
 const HEDGE_FACTOR: u64 = 10;
 
 impl Node {
-    /// Whether a peer can read pages. One that has not said what it supports is believed to.
-    pub(super) fn lists(&self, node: NodeId) -> bool {
-        node == self.me || self.peers.get(&node).and_then(|peer| peer.level).is_none_or(|level| level >= LISTS_LEVEL)
+    /// Whether a peer serves pages, watches and session tokens. True as long as it has not said its level.
+    pub(super) fn knows_queries(&self, node: NodeId) -> bool {
+        node == self.me || self.peers.get(&node).and_then(|peer| peer.level).is_none_or(|level| level >= QUERIES_LEVEL)
     }
 
     /// A client, or the node that it asked, wants a page.
@@ -51,10 +51,10 @@ impl Node {
     }
 
     /// A page of those who are read from now.
-    fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
+    pub(super) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
         let policy = self.keyspace(listing.span.keyspace)?.policy();
         let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
-        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| !self.lists(*owner)).collect();
+        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| !self.knows_queries(*owner)).collect();
         if owners.len() < usize::from(needed) + old.len() {
             return Err(OpError::NotUpgraded { nodes: old });
         }
@@ -65,7 +65,7 @@ impl Node {
         Ok(op.within(self.limits.page_bytes_max, self.limits.page_records_max))
     }
 
-    fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
+    pub(super) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
         let Kind::List(list) = &op.kind else { return };
         let asks = list.unanswered();
         let tag = self.tag();
@@ -81,7 +81,7 @@ impl Node {
                 let epoch = self.state.epoch;
                 let table = self.tables.of(epoch);
                 self.send(step, owner, Message::List { tag, epoch, table, ask });
-            } else if dead || self.is_closed_for((ask.span.keyspace, ask.span.partition)) || self.may_lack(&ask) {
+            } else if dead || self.is_closed_for(ask.span.place()) || self.may_lack(&ask.span) {
                 self.listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
             } else {
                 let job = self.job(JobFor::Own(tag));
@@ -91,9 +91,9 @@ impl Node {
     }
 
     /// Whether a record of ours in that span may lack a write that this node had acknowledged.
-    pub(super) fn may_lack(&self, ask: &PageAsk) -> bool {
+    pub(super) fn may_lack(&self, span: &Span) -> bool {
         let bits = self.state.partition_bits;
-        self.scrub.may_lack_writes_at(|key: &Key| ask.span.holds(&key.engine_key(bits)))
+        self.scrub.may_lack_writes_at(|key: &Key| span.holds(&key.engine_key(bits)))
     }
 
     /// An owner has read a page, or has not.
@@ -132,11 +132,15 @@ impl Node {
 
     /// R owners have read the interval.
     fn list_read(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
+        let waiter = *waiter;
         let Interval { found, stop, differing } = op.interval(step.resolve, step.now.wall_ms);
         let (policy, show) = (op.policy(), op.listing().show);
         for (key, held) in differing {
-            self.repair_listed(step, policy, key, held);
+            match waiter {
+                Waiter::Watch(poll) => self.catch_up(step, poll, policy, &key, &held),
+                _ => self.repair_listed(step, policy, key, held),
+            }
         }
         let questions: Vec<Question> = found
             .iter()
@@ -175,6 +179,7 @@ impl Node {
     pub(super) fn list_told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let (policy, show) = (op.policy(), op.listing().show);
+        let shows_deletes = op.shows_deletes();
         let (Some((mut found, stop)), Told::Many(told)) = (op.kept(), told) else { return };
         let mut told = told.into_iter();
         for Found { listed, .. } in &mut found {
@@ -198,7 +203,7 @@ impl Node {
             }
             listed.versions.retain(|version| !version.is_tombstone());
         }
-        found.retain(|found| !found.listed.versions.is_empty());
+        found.retain(|found| shows_deletes || !found.listed.versions.is_empty());
         self.list_taken(step, tag, found, stop);
     }
 
@@ -229,6 +234,9 @@ impl Node {
 
 /// What the keyspace's plugin is asked about one key, if readers can't do without it.
 fn question(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<Question> {
+    if versions.iter().all(Version::is_tombstone) {
+        return None;
+    }
     if policy.typed() {
         let states = versions.iter().filter_map(|version| version.value.clone()).collect();
         return (show == Show::Values).then_some(Question::View { states, text: Bytes::new() });

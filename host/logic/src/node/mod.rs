@@ -4,8 +4,8 @@
 //! equal effects. `coordinate` is the side that serves clients, `check` what it refuses at once, `linger` what is left
 //! to do after the reply, `repair` what reads mend, `hints` what owners are owed, `sloppy` who stands in for them,
 //! `table` whom both ask, `forward` what is handed to an owner, `guest` what code of keyspaces is asked, `own` the side
-//! that holds partitions, `list` pages of keys, `moves` how partitions come and go, `clocks` whether this node's clock
-//! and the others' are right.
+//! that holds partitions, `read` single keys, `list` pages of keys, `watch` their changes, `moves` how partitions come
+//! and go, `clocks` whether this node's clock and the others' are right.
 //!
 //! Background activities: `scrub` reads the disk to find damaged records, `anti_entropy` compares partitions with their
 //! other owners, `tombstone_gc` removes tombstones. Each lists in one place what it has to do and when: see `agenda`.
@@ -37,6 +37,7 @@ mod tests;
 mod tombstone_gc;
 #[cfg(test)]
 mod town;
+mod watch;
 
 use crate::batch::BatchOp;
 use crate::cluster::State;
@@ -47,7 +48,7 @@ use crate::latency::Latencies;
 use crate::limits::Limits;
 use crate::list::ListOp;
 use crate::member::{GossipSettings, Membership};
-use crate::message::{Message, Refused, Tag};
+use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::port::Resolve;
 use crate::put::WriteOp;
 use crate::request::{OpError, Request};
@@ -99,6 +100,8 @@ enum Waiter {
     Item { batch: Tag, item: u32 },
     /// An operation of this node that asks the keyspace's code, whose read it is.
     Guest(Tag),
+    /// The poll of a watcher, whose page it is.
+    Watch(Tag),
     /// Everybody has a reply; the operation stays for the answers of late owners.
     Nobody,
 }
@@ -120,6 +123,7 @@ enum Kind {
     },
     Read(ReadOp),
     List(Box<ListOp>),
+    Watch(Box<watch::WatchOp>),
     Batch(BatchOp),
     /// For the keyspace's code, while its read is under way or the code thinks.
     Guest(GuestOp),
@@ -203,6 +207,7 @@ pub struct Node {
     scrub: scrub::Scrubber,
     moves: moves::Moves,
     gc: tombstone_gc::TombstoneGc,
+    watches: watch::Watches,
 }
 
 /// What a step needs besides its input: bundled so that helpers stay readable.
@@ -260,11 +265,13 @@ impl Node {
             scrub: scrub::Scrubber::new(options.unsure),
             moves: moves::Moves::default(),
             gc: tombstone_gc::TombstoneGc::default(),
+            watches: watch::Watches::default(),
         }
     }
 
     /// Takes one input; effects are appended to `out` in the order in which they must happen.
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
+        let earlier_effects = out.len();
         let mut step = Step { now, resolve, out };
         match input {
             Input::Client { ticket, request } => self.ask(&mut step, Waiter::Client(ticket), request),
@@ -274,21 +281,16 @@ impl Node {
             Input::Link { peer, up } => self.link(&mut step, peer, up),
             Input::Arrived { peer } => self.arrived(&mut step, peer),
             Input::Datagram { from, incarnation, data } => self.gossiped(&mut step, from, incarnation, &data),
-            Input::Written { job, outcome } => match self.take_job(job) {
-                Some(JobFor::Own(tag)) => self.written(&mut step, tag, self.me, &outcome),
-                Some(JobFor::Peer { node, tag }) => self.send(&mut step, node, Message::Written { tag, outcome }),
-                Some(JobFor::Sync(tag)) => self.sync_written(&mut step, tag, &outcome),
-                Some(JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
-            },
+            Input::Written { job, outcome } => self.write_ended(&mut step, job, outcome),
             Input::Found { job, outcome } => match self.take_job(job) {
                 Some(JobFor::Own(tag)) => self.found(&mut step, tag, self.me, outcome),
                 Some(JobFor::Peer { node, tag }) => self.send(&mut step, node, Message::Found { tag, outcome }),
-                Some(JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
+                Some(JobFor::Watch(_) | JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
             },
             Input::Listed { job, outcome } => match self.take_job(job) {
                 Some(JobFor::Own(tag)) => self.listed(&mut step, tag, self.me, outcome),
                 Some(JobFor::Peer { node, tag }) => self.send(&mut step, node, Message::Listed { tag, outcome }),
-                Some(JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
+                Some(JobFor::Watch(_) | JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
             },
             Input::Supports { peer, level } => self.peers.entry(peer).or_default().level = Some(level),
             Input::Hinted { job, outcome } => self.hinted(&mut step, job, outcome),
@@ -302,6 +304,7 @@ impl Node {
             Input::Repair { partition } => self.sync_demanded(&mut step, partition),
             Input::Scrubbed { job, outcome } => {
                 if self.take_job(job).is_some() {
+                    self.log_change(&mut step, job);
                     self.scrubbed(&mut step, job, outcome);
                 }
             }
@@ -318,6 +321,18 @@ impl Node {
                 }
             }
             Input::Told { job, told } => self.told(&mut step, job, told),
+        }
+        self.watches.expect_writes(&out[earlier_effects..]);
+    }
+
+    fn write_ended(&mut self, step: &mut Step<'_>, job: JobId, outcome: WriteOutcome) {
+        self.watch_written(step, job, &outcome);
+        match self.take_job(job) {
+            Some(JobFor::Own(tag)) => self.written(step, tag, self.me, &outcome),
+            Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Written { tag, outcome }),
+            Some(JobFor::Sync(tag)) => self.sync_written(step, tag, &outcome),
+            Some(JobFor::Watch(tag)) => self.caught_up(step, tag, &outcome),
+            Some(JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
         }
     }
 
@@ -530,6 +545,7 @@ impl Node {
         self.scrub_cluster(step);
         self.moves_cluster(step);
         self.gc_cluster(step);
+        self.watch_cluster(step);
         self.early_bytes = 0;
         for (from, message) in core::mem::take(&mut self.early) {
             self.asked(step, from, message);
@@ -553,6 +569,7 @@ impl Node {
         self.recall_tick(step);
         self.hedge(step);
         self.repairs.expire(step.now.mono_us);
+        self.watch_tick(step.now.mono_us);
         self.hints_tick(step);
         self.scrub_tick(step);
         // Some partition is always due where there are many, so the others come first.

@@ -23,6 +23,8 @@ pub(super) enum JobFor {
         node: NodeId,
         tag: Tag,
     },
+    /// A write by which this node catches up for the poll of a watcher.
+    Watch(Tag),
     /// A comparison with another owner, of our own or of a peer's.
     Sync(Tag),
     /// A look at what the disk really holds.
@@ -131,7 +133,7 @@ impl Node {
         let current = self.state.epoch;
         let outcome = match self.admit_at(ask.span.keyspace, ask.span.partition) {
             _ if !self.takes(epoch) => PageOutcome::StaleEpoch { current },
-            Ok(_) if self.may_lack(&ask) => PageOutcome::Refused(Refused::Busy),
+            Ok(_) if self.may_lack(&ask.span) => PageOutcome::Refused(Refused::Busy),
             Ok(_) => {
                 let job = self.job(JobFor::Peer { node: from, tag });
                 step.out.push(Effect::List(ListJob { job, ask }));

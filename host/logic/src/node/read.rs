@@ -5,8 +5,11 @@ use crate::get;
 use crate::id::{Key, NodeId};
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::request::OpError;
-use crate::time::MonoUs;
+use crate::time::{Hlc, MonoUs};
 use alloc::vec::Vec;
+
+/// How often a read of a session asks the owners again, while none has the version that the session has seen.
+const ASK_AGAIN_US: u64 = 100_000;
 
 impl Node {
     pub(super) fn start_read(
@@ -16,18 +19,43 @@ impl Node {
         deadline: MonoUs,
         key: Key,
         quorum: (Option<u8>, Option<u8>),
+        floor: Hlc,
     ) -> Result<(), OpError> {
-        let op = self.read_op(key, quorum)?.began((step.now.mono_us, self.state.epoch));
+        let floor = self.unsealed(&key, floor);
+        let op = self.read_op(key, quorum)?.at_least(floor).began((step.now.mono_us, self.state.epoch));
         self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(op) });
         Ok(())
+    }
+
+    /// A session's timestamp, or zero once it is sealed. Then all owners agree, and may have purged its tombstone.
+    pub(super) fn unsealed(&self, key: &Key, floor: Hlc) -> Hlc {
+        if floor > Hlc::ZERO && floor > self.state.sealed(self.place_of(key).1).clock { floor } else { Hlc::ZERO }
+    }
+
+    /// The answers to a read are late, or too old for its session.
+    pub(super) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
+        let again_at = step.now.mono_us + ASK_AGAIN_US;
+        if op.floor() > Hlc::ZERO && again_at < *deadline {
+            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_there(owner)) {
+                return self.reread(step, tag);
+            }
+            self.hedges.insert((again_at, tag));
+        }
+        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let next = op.hedge();
+        self.figures.hedges += 1;
+        self.read_on(step, tag, next);
     }
 
     pub(super) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
         let Kind::Read(read) = &op.kind else { return };
         let (key, asks): (Key, Vec<_>) = (read.key.clone(), read.unanswered().collect());
+        let is_repeated = read.floor() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
+        let hedge_after_us = if is_repeated { ASK_AGAIN_US } else { self.hedge_after_us() };
         let tag = self.tag();
         self.insert(tag, op);
-        self.hedges.insert((step.now.mono_us + self.hedge_after_us(), tag));
+        self.hedges.insert((step.now.mono_us + hedge_after_us, tag));
         for (owner, want) in asks {
             self.read_from(step, tag, owner, key.clone(), want);
         }

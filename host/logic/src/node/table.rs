@@ -103,7 +103,8 @@ impl Node {
     pub(super) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _), tells_deletes) = (op.wants(), op.begun(), op.tells_deletes());
-        match self.read_op(op.key.clone(), (quorum, Some(zones_min))) {
+        let floor = self.unsealed(&op.key, op.floor());
+        match self.read_op(op.key.clone(), (quorum, Some(zones_min))).map(|op| op.at_least(floor)) {
             Ok(op) => {
                 let Some(Op { waiter, deadline, .. }) = self.remove(tag) else { return };
                 let kind = Kind::Read(op.began((began_us, self.state.epoch)).telling_deletes(tells_deletes));

@@ -15,3 +15,4 @@ mod repair;
 mod retries;
 mod sloppy;
 mod solo;
+mod watch;

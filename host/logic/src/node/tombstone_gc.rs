@@ -173,7 +173,7 @@ impl Default for TombstoneGc {
 
 impl TombstoneGc {
     /// Up to where this disk has purged a partition.
-    fn purged(&self, partition: PartitionId) -> Mark {
+    pub(super) fn purged(&self, partition: PartitionId) -> Mark {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 

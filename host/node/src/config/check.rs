@@ -172,6 +172,8 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.move_keep_ms"], limits.move_keep_ms, 0, 30 * 86_400_000);
     in_range(out, &["limits.plugin_pause_ms"], limits.plugin_pause_ms, 1, 30 * 86_400_000);
     in_range(out, &["limits.scans_max"], limits.scans_max as u64, 1, 1_024);
+    in_range(out, &["limits.watched_partitions_max"], limits.watched_partitions_max as u64, 1, 1 << 20);
+    in_range(out, &["limits.change_log_bytes_max"], limits.change_log_bytes_max as u64, 64 << 10, 16 << 30);
     check_sync(limits, out);
     let pairs: [(&'static [&'static str], u64, u64); 5] = [
         (

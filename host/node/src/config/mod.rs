@@ -316,6 +316,8 @@ struct LimitFields {
     plugin_pause_ms: u64,
     scans_max: usize,
     scan_bytes_per_second: u64,
+    watched_partitions_max: usize,
+    change_log_bytes_max: usize,
     #[serde(skip)]
     page_records_max: u32,
     #[serde(skip)]

@@ -115,7 +115,8 @@ reasons! {
         "Correct the name, or create the keyspace.", from(OpError::UnknownKeyspace(_));
     /// Too few owners of the key answered in time.
     Timeout = "TIMEOUT", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
-        "Start the owners that are down.", from(OpError::Timeout { .. } | OpError::EarlierAttempt { .. });
+        "Start the owners that are down.",
+        from(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession);
     /// Too many owners of the key refused.
     QuorumLost = "QUORUM_LOST", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
         "Remove the cause that the message names.", from(OpError::QuorumLost { .. });
@@ -140,9 +141,9 @@ reasons! {
     /// The context is of another key or cluster, or the keyspace takes none.
     BadContext = "BAD_CONTEXT", InvalidArgument, BAD_REQUEST, No,
         "Send the context of a read of the same key, or none.";
-    /// A page token is damaged, or belongs to another range, scan or cluster.
+    /// A token is damaged, or belongs to another range, scan, watch or cluster.
     BadToken = "BAD_TOKEN", InvalidArgument, BAD_REQUEST, No,
-        "Repeat the request without the token, or with the last one of the same range or scan.";
+        "Repeat the request without the token, or with the last one of the same range, scan, watch or session.";
     /// Too many owners run a release that does not know the request.
     NotUpgraded = "NOT_UPGRADED", FailedPrecondition, NOT_IMPLEMENTED, No,
         "Upgrade the nodes that the message names.", from(OpError::NotUpgraded { .. });

@@ -8,6 +8,7 @@ use crate::metrics::Surface;
 use crate::net::{Refused, Stopping, Unread};
 use crate::scan::{Scan, Step};
 use crate::token::Seals;
+use crate::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use mks_logic::event;
@@ -15,7 +16,8 @@ use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRequest, GetRequest, GetResponse, PutRequest,
-    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WriteResponse,
+    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
+    WatchResponse, WriteResponse,
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -47,27 +49,25 @@ impl KvService {
         let (handle, unread) = (&self.handle, self.unread(&request));
         // Clients with a retry policy add it from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
-        let checked = timeout_of(request.metadata()).and_then(|timeout| {
-            let state = handle.state.load();
-            check(Checker::new(&handle.limits, &state, &handle.tokens).within(timeout), request.into_inner())
-        });
-        match checked {
-            Ok(mut request) => {
-                request.retried |= retried;
-                request.connection = unread.connection(handle.node);
-                let seals = handle.seals(&request);
-                let reply = handle.call(request).await;
-                // Whether there is room: the answer itself takes it, and is made before anybody else has a turn.
-                drop(unread.hold(&reply)?);
-                Ok((reply, seals))
+        let timeout = timeout_of(request.metadata());
+        let mut request = self.check(|checker| check(checker.within(timeout?), request.into_inner()))?;
+        request.retried |= retried;
+        request.connection = unread.connection(handle.node);
+        let seals = handle.seals(&request);
+        let reply = handle.call(request).await;
+        // Whether there is room: the answer itself takes it, and is made before another call has a turn.
+        drop(unread.hold(&reply)?);
+        Ok((reply, seals))
+    }
+
+    /// Checks a message, and counts it if it is malformed.
+    fn check<T>(&self, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+        let handle = &self.handle;
+        check(Checker::new(&handle.limits, &handle.state.load(), &handle.tokens)).inspect_err(|fault| {
+            if fault.reason.blames_input() {
+                handle.metrics.malformed(Surface::Grpc);
             }
-            Err(fault) => {
-                if fault.reason.blames_input() {
-                    handle.metrics.malformed(Surface::Grpc);
-                }
-                Err(fault)
-            }
-        }
+        })
     }
 }
 
@@ -75,6 +75,7 @@ impl KvService {
 impl Kv for KvService {
     type SessionStream = Session;
     type ScanStream = BoxStream<'static, Result<ScanResponse, Status>>;
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, seals) = self.ask(request, |checker, message| checker.put(message)).await?;
@@ -85,8 +86,8 @@ impl Kv for KvService {
         let (reply, seals) = self.ask(request, |checker, message| checker.get(message)).await?;
         match convert::found(reply, &seals) {
             // An error's details travel in headers, where clients take only a few KiB.
-            Err(Fault { reason: Reason::NotFound, context, .. }) if context.len() > CONTEXT_BYTES_MAX => {
-                Ok(Response::new(GetResponse { context, ..GetResponse::default() }))
+            Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
+                Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
             }
             found => Ok(Response::new(found?)),
         }
@@ -118,15 +119,7 @@ impl Kv for KvService {
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
-        let walk = {
-            let (handle, state) = (&self.handle, self.handle.state.load());
-            Checker::new(&handle.limits, &state, &handle.tokens).scan(request.into_inner())
-        };
-        let walk = walk.inspect_err(|fault| {
-            if fault.reason.blames_input() {
-                self.handle.metrics.malformed(Surface::Grpc);
-            }
-        })?;
+        let walk = self.check(|checker| checker.scan(request.into_inner()))?;
         let partitions = walk.partitions.len() as u32;
         let steps = Scan::begin(&self.handle, walk)?.stream(self.stopping.clone());
         let response = move |(Step { found, count, next, partitions_left }, seals)| {
@@ -134,6 +127,12 @@ impl Kv for KvService {
             ScanResponse { items, count, next, partitions, partitions_left }
         };
         Ok(Response::new(steps.map(move |step| step.map(response).map_err(Status::from)).boxed()))
+    }
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let polls = self.check(|checker| checker.watch(request.into_inner()))?;
+        let notices = watch::start(&self.handle, polls, self.stopping.clone())?;
+        Ok(Response::new(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
     }
 
     async fn session(&self, request: Request<Streaming<SessionRequest>>) -> Result<Response<Session>, Status> {

@@ -191,8 +191,12 @@ impl<I> Session<I> {
 /// Without walking through what is small anyway.
 fn result_bytes(result: &SessionResult) -> usize {
     match &result.result {
-        Some(session_result::Result::Written(written)) => SMALL_RESULT_BYTES + written.context.len(),
-        Some(session_result::Result::NotFound(_)) | None => SMALL_RESULT_BYTES + result.context.len(),
+        Some(session_result::Result::Written(written)) => {
+            SMALL_RESULT_BYTES + written.context.len() + written.session.len()
+        }
+        Some(session_result::Result::NotFound(_)) | None => {
+            SMALL_RESULT_BYTES + result.context.len() + result.session.len()
+        }
         Some(_) => result.encoded_len(),
     }
 }

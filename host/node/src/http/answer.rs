@@ -2,6 +2,7 @@
 
 use crate::fault::Fault;
 use crate::handle::Handle;
+use crate::items::token_text;
 use crate::metrics::Surface;
 use axum::Json;
 use axum::http::header::RETRY_AFTER;
@@ -17,6 +18,8 @@ const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
 /// What a reader of a causal keyspace has seen, and what a writer there says that it has seen: a token, as base64url.
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("mks-context");
+/// A session token, as base64url.
+pub(super) const SESSION: HeaderName = HeaderName::from_static("mks-session");
 
 /// Why there is no good answer.
 #[derive(Debug)]
@@ -30,6 +33,7 @@ pub(super) struct Refusal {
     blames_input: bool,
     /// Of an absent key.
     context: Bytes,
+    session: Bytes,
 }
 
 impl Refusal {
@@ -43,6 +47,7 @@ impl Refusal {
             passes: false,
             blames_input: true,
             context: Bytes::new(),
+            session: Bytes::new(),
         }
     }
 
@@ -60,12 +65,10 @@ impl Refusal {
     }
 }
 
-/// Puts the token of what a reader has seen into a header; none where there is none.
-pub(super) fn put_context(headers: &mut HeaderMap, context: &Bytes) {
-    if !context.is_empty()
-        && let Ok(value) = HeaderValue::from_str(&context_text::to_text(context))
-    {
-        headers.insert(CONTEXT, value);
+/// Puts a token into a header, unless it is empty.
+pub(super) fn put_token(headers: &mut HeaderMap, name: HeaderName, token: &Bytes) {
+    if let Some(value) = token_text(token).and_then(|text| HeaderValue::try_from(text).ok()) {
+        headers.insert(name, value);
     }
 }
 
@@ -79,6 +82,7 @@ impl From<Fault> for Refusal {
             passes: fault.reason.passes(),
             blames_input: fault.reason.blames_input(),
             context: fault.context,
+            session: fault.session,
         }
     }
 }
@@ -101,8 +105,9 @@ impl IntoResponse for Refusal {
         }
         // Some clients and proxies drop an answer with longer headers. The context is in the body as well.
         if self.context.len() <= CONTEXT_BYTES_MAX {
-            put_context(response.headers_mut(), &self.context);
+            put_token(response.headers_mut(), CONTEXT, &self.context);
         }
+        put_token(response.headers_mut(), SESSION, &self.session);
         response
     }
 }

@@ -1,9 +1,9 @@
 //! Keys and values: raw bodies under `/v1`, and `/get` and `/set` for a first try with a browser or `curl`.
 
 use super::BODY_TIMEOUT;
-use super::answer::{CONTEXT, Refusal, put_context};
+use super::answer::{CONTEXT, Refusal, SESSION, put_token};
 use super::origin;
-use super::params::{Params, keyspace_and_key};
+use super::params::{Params, keyspace_and_key, token_of};
 use crate::fault::{Fault, Reason};
 use crate::grpc::convert::{self, Checker};
 use crate::handle::Handle;
@@ -20,7 +20,9 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use mks_logic::event::{self, OpError};
 use mks_proto::context_text;
-use mks_proto::v1::{DeleteRequest, GetRequest, GetResponse, Key, PutRequest, Version, WriteResponse};
+use mks_proto::v1::{
+    DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,
+};
 use serde_json::json;
 
 /// Hybrid logical clock of a version, as [`mks_proto::v1::Version::written`] has it.
@@ -36,11 +38,12 @@ const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderVa
 const WRITE_PARAMS: [&str; 6] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
-pub(super) async fn get(State(handle): State<Handle>, uri: Uri) -> Response {
+pub(super) async fn get(State(handle): State<Handle>, uri: Uri, headers: HeaderMap) -> Response {
     let found = async {
         let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "deadline_ms"])?;
         let key = key_of(&uri, &mut params)?;
-        read(&handle, GetRequest { key: Some(key), options: Some(params.read_options()?) }).await
+        let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
+        read(&handle, GetRequest { key: Some(key), options: Some(options) }).await
     };
     answer(&handle, found.await.map(|found| raw(found, "application/octet-stream")))
 }
@@ -51,7 +54,7 @@ pub(super) async fn put(State(handle): State<Handle>, uri: Uri, headers: HeaderM
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
-        let (key, options) = (key_of(&uri, &mut params)?, params.write_options(context_of(&headers)?)?);
+        let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = |value| PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
         // Whatever is wrong with the rest is said before the body is read.
         check(&handle, |checker| checker.put(request(Bytes::new())))?;
@@ -66,7 +69,7 @@ pub(super) async fn delete(State(handle): State<Handle>, uri: Uri, headers: Head
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
-        let (key, options) = (key_of(&uri, &mut params)?, params.write_options(context_of(&headers)?)?);
+        let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = DeleteRequest { key: Some(key), options: Some(options) };
         write(&handle, |checker| checker.delete(request)).await
     };
@@ -183,6 +186,19 @@ fn is_form(headers: &HeaderMap) -> bool {
     kind.starts_with(b"application/x-www-form-urlencoded")
 }
 
+fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
+    Ok(WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? })
+}
+
+/// The session token of a request. The word `new` begins a session.
+pub(super) fn session_of(headers: &HeaderMap) -> Result<Bytes, Fault> {
+    match headers.get(SESSION).map(HeaderValue::as_bytes) {
+        None => Ok(Bytes::new()),
+        Some(b"new") => Ok(Bytes::from_static(mks_proto::NEW_SESSION)),
+        Some(text) => token_of("the header mks-session", text),
+    }
+}
+
 /// What the writer says that it has seen.
 fn context_of(headers: &HeaderMap) -> Result<Bytes, Fault> {
     let token = headers.get(CONTEXT).map(|value| context_text::from_text(value.as_bytes())).transpose();
@@ -222,7 +238,8 @@ fn raw(found: GetResponse, kind: &'static str) -> Response {
     if version.expires_ms > 0 {
         headers.insert(EXPIRES_MS, version.expires_ms.into());
     }
-    put_context(headers, &found.context);
+    put_token(headers, CONTEXT, &found.context);
+    put_token(headers, SESSION, &found.session);
     response
 }
 
@@ -240,7 +257,8 @@ fn siblings(found: GetResponse) -> Response {
     let all: Vec<_> = found.version.into_iter().chain(found.siblings).map(sibling).collect();
     let mut response = (StatusCode::MULTIPLE_CHOICES, Json(json!({ "siblings": all }))).into_response();
     response.headers_mut().insert(SIBLINGS, others.into());
-    put_context(response.headers_mut(), &found.context);
+    put_token(response.headers_mut(), CONTEXT, &found.context);
+    put_token(response.headers_mut(), SESSION, &found.session);
     response
 }
 
@@ -249,6 +267,7 @@ fn written_json(written: WriteResponse) -> Response {
     let stamp = written.written.to_string();
     let json = json!({ "written": stamp, "acks": written.acks, "hints": written.hints });
     let mut response = Json(json).into_response();
-    put_context(response.headers_mut(), &written.context);
+    put_token(response.headers_mut(), CONTEXT, &written.context);
+    put_token(response.headers_mut(), SESSION, &written.session);
     response
 }

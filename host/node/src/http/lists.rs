@@ -1,32 +1,33 @@
-//! Ranges and scans: a page as JSON, a whole keyspace as JSON lines.
+//! Queries: a page as JSON, a whole keyspace as JSON lines, changes as server-sent events.
 
 use super::answer::Refusal;
-use super::keys::{check, query};
-use super::params::{Params, keyspace_of, range_of};
+use super::keys::{check, query, session_of};
+use super::params::{Params, keyspace_of, range_of, token_of};
 use crate::fault::Fault;
 use crate::grpc::convert;
 use crate::handle::Handle;
-use crate::items::{Detail, json as item_json};
+use crate::items::{Detail, json as item_json, token_text, watch_json};
 use crate::net::{Stopping, Unread};
 use crate::scan::{Scan, Step};
 use crate::token::Seals;
-use axum::Json;
+use crate::watch::Notice;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::Uri;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use futures_util::StreamExt as _;
-use mks_proto::context_text;
 use mks_proto::v1::Show;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 
 /// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
-pub(super) async fn range(State(handle): State<Handle>, uri: Uri) -> Response {
+pub(super) async fn range(State(handle): State<Handle>, uri: Uri, headers: HeaderMap) -> Response {
     let page = async {
         let (keyspace, partition_key) = range_of(uri.path())?;
-        let request = Params::range(query(&uri), keyspace, partition_key)?;
+        let mut request = Params::range(query(&uri), keyspace, partition_key)?;
+        request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let request = check(&handle, |checker| checker.range(request))?;
         let seals = handle.seals(&request);
@@ -34,7 +35,7 @@ pub(super) async fn range(State(handle): State<Handle>, uri: Uri) -> Response {
         drop(Unread::new(handle.intake.clone()).hold(&reply)?);
         let page = convert::ranged(reply, &seals)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
-        Ok(Json(json!({ "items": items, "count": page.count, "next": token(&page.next) })).into_response())
+        Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
     };
     page.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }
@@ -43,9 +44,15 @@ pub(super) async fn range(State(handle): State<Handle>, uri: Uri) -> Response {
 ///
 /// A line for each key, and after each part a line with the token behind it. The last line has the token `null`, or the
 /// error that ended it.
-pub(super) async fn scan(handle: Handle, uri: Uri, stopping: Stopping) -> Response {
+pub(super) async fn scan(
+    State(handle): State<Handle>,
+    Extension(stopping): Extension<Stopping>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let begin = || {
-        let request = Params::scan(query(&uri), keyspace_of(uri.path())?)?;
+        let mut request = Params::scan(query(&uri), keyspace_of(uri.path(), "scan")?)?;
+        request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let walk = check(&handle, |checker| checker.scan(request))?;
         Ok((Scan::begin(&handle, walk)?.stream(stopping), detail))
@@ -59,23 +66,56 @@ pub(super) async fn scan(handle: Handle, uri: Uri, stopping: Stopping) -> Respon
     }
 }
 
+/// `GET /v1/keyspaces/{keyspace}/watch?key=&sort=&prefix=&existing=&show=&segment=&segments=&token=`
+///
+/// One event for each message of the watch. Its id is the token, so a browser's `EventSource` resumes by itself.
+pub(super) async fn watch(
+    State(handle): State<Handle>,
+    Extension(stopping): Extension<Stopping>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let begin = || {
+        let mut request = Params::watch(query(&uri), keyspace_of(uri.path(), "watch")?)?;
+        if let Some(id) = headers.get("last-event-id") {
+            request.token = token_of("the header Last-Event-ID", id.as_bytes())?;
+        }
+        let detail = detail(request.show);
+        let notices = crate::watch::start(&handle, check(&handle, |checker| checker.watch(request))?, stopping)?;
+        let events = Body::from_stream(notices.map(move |notice| Ok::<_, Infallible>(event(notice, detail))));
+        Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], events).into_response())
+    };
+    begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// JSON has no raw line breaks, so a value can't end its event.
+fn event(notice: Result<Notice, Fault>, detail: Detail) -> String {
+    match notice.map(convert::watched) {
+        Ok(response) => {
+            let id = token_text(&response.token).map(|token| format!("id: {token}\n")).unwrap_or_default();
+            format!("{id}data: {}\n\n", watch_json(&response, detail))
+        }
+        Err(fault) => format!("event: error\ndata: {}\n\n", error_json(&fault)),
+    }
+}
+
+fn error_json(fault: &Fault) -> Value {
+    json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })
+}
+
 fn detail(show: i32) -> Detail {
     if show == Show::Unspecified as i32 || show == Show::Values as i32 { Detail::Answer } else { Detail::Keys }
 }
 
-fn token(next: &[u8]) -> Option<String> {
-    (!next.is_empty()).then(|| context_text::to_text(next))
-}
-
 fn lines(step: Result<(Step, Seals), Fault>, detail: Detail) -> String {
     let mut lines = String::new();
-    let mut add = |line: &Value| lines = format!("{lines}{line}\n");
+    let mut add = |line: &Value| lines.extend([&line.to_string(), "\n"]);
     match step {
         Ok((Step { found, count, next, .. }, seals)) => {
             convert::items(found, &seals).iter().for_each(|item| add(&item_json(item, detail)));
-            add(&json!({ "next": token(&next), "count": count }));
+            add(&json!({ "next": token_text(&next), "count": count }));
         }
-        Err(fault) => add(&json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })),
+        Err(fault) => add(&error_json(&fault)),
     }
     lines
 }

@@ -14,12 +14,12 @@ use crate::metrics::{Format, Surface};
 use crate::net::{self, Outgoing, Stopping, Unread};
 use crate::status;
 use answer::Refusal;
-use axum::Router;
 use axum::extract::State;
 use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -40,6 +40,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADERS_MAX: usize = 64;
 /// Request line and headers together; keys of 4 KiB fit, percent-encoded.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The description of this API, for tools that show it or generate clients.
+const OPENAPI: &str = include_str!("../../../../proto/openapi.json");
 
 /// Serves HTTP until `shutdown`, then lets what is under way finish for a bounded time.
 ///
@@ -116,12 +119,12 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
         .route("/set", get(keys::set_text).post(keys::set_text))
         .route("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete))
         .route("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range))
-        .route(
-            "/v1/keyspaces/{keyspace}/scan",
-            get(move |State(handle): State<Handle>, uri: Uri| lists::scan(handle, uri, stopping.clone())),
-        )
+        .route("/v1/keyspaces/{keyspace}/scan", get(lists::scan))
+        .route("/v1/keyspaces/{keyspace}/watch", get(lists::watch))
+        .route("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
         .method_not_allowed_fallback(wrong_method)
         .fallback(wrong_path)
+        .layer(Extension(stopping))
         .with_state(handle)
 }
 

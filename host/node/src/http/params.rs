@@ -3,7 +3,7 @@
 use crate::fault::{Fault, Reason};
 use bytes::Bytes;
 use mks_proto::context_text;
-use mks_proto::v1::{Durability, Key, RangeRequest, ReadOptions, ScanRequest, Show, WriteOptions};
+use mks_proto::v1::{Durability, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest, WriteOptions};
 use percent_encoding::percent_decode;
 use std::str::FromStr;
 
@@ -97,6 +97,7 @@ impl Params {
             context,
             sloppy: self.flag("sloppy")?,
             retried: false,
+            session: Bytes::new(),
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
         })
     }
@@ -117,7 +118,7 @@ impl Params {
             reverse: params.flag("reverse")?,
             limit: params.number("limit")?,
             show: params.show()?.into(),
-            next: params.token()?,
+            next: params.token("next")?,
             options: Some(params.read_options()?),
         })
     }
@@ -135,10 +136,37 @@ impl Params {
             show: params.show()?.into(),
             segment: params.number("segment")?.unwrap_or_default(),
             segments: params.number("segments")?.unwrap_or_default(),
-            next: params.token()?,
+            next: params.token("next")?,
             limit: params.number("limit")?,
             bytes_per_second: params.number("bytes_per_second")?,
             options: Some(params.read_options()?),
+        })
+    }
+
+    /// A watch of a keyspace; with `key`, of a partition key; with `sort` or `prefix` too, of some of its sort keys.
+    ///
+    /// # Errors
+    /// The first parameter that is unknown or does not read.
+    pub fn watch(query: &[u8], keyspace: String) -> Result<WatchRequest, Fault> {
+        const KNOWN: [&str; 8] = ["key", "sort", "prefix", "existing", "show", "segment", "segments", "token"];
+        let mut params = Self::parse(query, &KNOWN)?;
+        let partition_key = params.take("key");
+        let (scope, sort_key) = match (&partition_key, params.take("sort"), params.take("prefix")) {
+            (None, None, None) => (Scope::Keyspace, Bytes::new()),
+            (None, ..) => return Err(Fault::invalid("sort and prefix choose sort keys of one partition key; add key")),
+            (Some(_), None, None) => (Scope::PartitionKey, Bytes::new()),
+            (Some(_), Some(sort), None) => (Scope::Key, sort),
+            (Some(_), None, Some(prefix)) => (Scope::Prefix, prefix),
+            (Some(_), Some(_), Some(_)) => return Err(Fault::invalid("sort and prefix are both set; leave one out")),
+        };
+        Ok(WatchRequest {
+            key: Some(Key { keyspace, partition_key: partition_key.unwrap_or_default(), sort_key }),
+            scope: scope.into(),
+            token: params.token("token")?,
+            show: params.show()?.into(),
+            segment: params.number("segment")?.unwrap_or_default(),
+            segments: params.number("segments")?.unwrap_or_default(),
+            existing: params.flag("existing")?,
         })
     }
 
@@ -155,10 +183,8 @@ impl Params {
         }
     }
 
-    fn token(&mut self) -> Result<Bytes, Fault> {
-        let token = self.take("next").map(|text| context_text::from_text(&text)).transpose();
-        let bad = |error| Fault::new(Reason::BadToken, format!("next is no page token: {error}"));
-        token.map(Option::unwrap_or_default).map_err(bad)
+    fn token(&mut self, name: &str) -> Result<Bytes, Fault> {
+        self.take(name).map_or(Ok(Bytes::new()), |text| token_of(name, &text))
     }
 
     /// What a read may choose.
@@ -168,10 +194,17 @@ impl Params {
     pub fn read_options(&mut self) -> Result<ReadOptions, Fault> {
         Ok(ReadOptions {
             r: self.number("r")?,
+            session: Bytes::new(),
             deadline_ms: self.number("deadline_ms")?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
         })
     }
+}
+
+/// The bytes of a token in the parameter or header `name`.
+pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
+    let bad = |_| Fault::new(Reason::BadToken, format!("{name} is no token; send it whole, as an answer had it"));
+    context_text::from_text(text).map_err(bad)
 }
 
 /// Keyspace and key of a path `/v1/keyspaces/{keyspace}/keys/{key}`. The key may be any bytes, percent-encoded.
@@ -190,12 +223,12 @@ pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
     parts_of(path, "range")
 }
 
-/// The keyspace of a path `/v1/keyspaces/{keyspace}/scan`.
+/// The keyspace of a path `/v1/keyspaces/{keyspace}/{what}`.
 ///
 /// # Errors
 /// As above.
-pub fn keyspace_of(path: &str) -> Result<String, Fault> {
-    parts_of(&format!("{path}/"), "scan").map(|(keyspace, _)| keyspace)
+pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
+    parts_of(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
 }
 
 fn parts_of(path: &str, what: &str) -> Result<(String, Bytes), Fault> {

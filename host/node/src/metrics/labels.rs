@@ -44,7 +44,7 @@ macro_rules! label {
 
 label!(
     /// What a client asked for.
-    Kind, "kind", 8, {
+    Kind, "kind", 9, {
         /// A put.
         Put = "put",
         /// A get.
@@ -61,6 +61,8 @@ label!(
         Range = "range",
         /// A page of a scan.
         Scan = "scan",
+        /// A page of changes for a watcher.
+        Watch = "watch",
     }
 );
 
@@ -107,10 +109,10 @@ label!(
 );
 
 impl Kind {
-    /// What `request` asks for.
+    /// What `request` asks for. `None`: it waits for changes, so its time is no latency.
     #[must_use]
-    pub const fn of(request: &Request) -> Self {
-        match request.operation {
+    pub const fn of(request: &Request) -> Option<Self> {
+        Some(match &request.operation {
             Operation::Put { .. } => Self::Put,
             Operation::Get { .. } => Self::Get,
             Operation::Delete { .. } => Self::Delete,
@@ -119,7 +121,9 @@ impl Kind {
             Operation::View { .. } => Self::View,
             Operation::List(Listing { scans: false, .. }) => Self::Range,
             Operation::List(_) => Self::Scan,
-        }
+            Operation::Watch(poll) if poll.waits => return None,
+            Operation::Watch(_) => Self::Watch,
+        })
     }
 }
 
@@ -134,7 +138,7 @@ impl Outcome {
             Err(OpError::Invalid(_) | OpError::UnknownKeyspace(_) | OpError::ContextNeeded) => Self::Invalid,
             Err(OpError::TooLarge { .. }) => Self::TooLarge,
             Err(OpError::Busy { .. }) => Self::Busy,
-            Err(OpError::Timeout { .. } | OpError::EarlierAttempt { .. }) => Self::Timeout,
+            Err(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession) => Self::Timeout,
             Err(OpError::QuorumLost { .. }) => Self::QuorumLost,
             Err(
                 OpError::Forming { .. }

@@ -400,7 +400,11 @@ mod tests {
     fn what_is_counted_is_shown() {
         let metrics = Metrics::new();
         metrics.reply(Kind::Put, &Ok(Answer::Written { written: Hlc::ZERO, acks: 2, hints: 0, context: None }), 150);
-        metrics.reply(Kind::Get, &Ok(Answer::Found { versions: Vec::new(), context: None }), 90);
+        metrics.reply(
+            Kind::Get,
+            &Ok(Answer::Found { versions: Vec::new(), context: None, latest: mks_logic::time::Hlc::ZERO }),
+            90,
+        );
         metrics.reply(Kind::Get, &Err(OpError::NoOwner), 90);
         metrics.peer_sent(5);
         metrics.commit(3);

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use mks_logic::event::{Answer, Reply};
 use mks_logic::id::NodeId;
+use mks_logic::page::Listed;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -60,6 +61,7 @@ impl Unread {
                 versions.iter().filter_map(|version| version.value.as_ref()).map(Bytes::len).sum()
             }
             Ok(Answer::Viewed { answer: Some(answer) }) => answer.len(),
+            Ok(Answer::Listed { found, .. }) => found.iter().map(Listed::bytes).sum(),
             _ => 0,
         };
         let held = Held::new(self, bytes);

@@ -245,18 +245,15 @@ mod tests {
             value: Some("value".into()),
         };
         let request = Request {
-            operation: Operation::Get { key: key.clone() },
             quorum: Some(2),
-            durability: None,
             deadline_ms: Some(5),
-            ttl_ms: None,
             request_id: Some(7),
             retried: true,
-            context: None,
             sloppy: true,
             node_confirms: Some(2),
             connection: 8,
             expires_ms: Some(9),
+            ..Request::new(Operation::Get { key: key.clone() })
         };
         let past: Context = [4, 6, 7].map(|counter| Dot { counter, ..version.dot }).into_iter().collect();
         let mut samples = recalls(tag, &key, &version).to_vec();

@@ -6,18 +6,20 @@ use bytes::Bytes;
 use mks_logic::context::Context;
 use mks_logic::event::{Answer, Item, OpError, Operation, Reply, Request};
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
-use mks_logic::page::{Listed, Listing, Show};
+use mks_logic::page::{Listed, Listing, Show, Span};
 use mks_logic::port::{Durability, ResolverHash, TypeError};
+use mks_logic::session::Session;
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;
+use mks_logic::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
 use mks_proto::v1::forwarded_request::Operation as WireOperation;
 use mks_proto::v1::{
     ForwardedApplied, ForwardedBatch, ForwardedError, ForwardedForming, ForwardedFound, ForwardedItem, ForwardedList,
-    ForwardedListed, ForwardedNodes, ForwardedPut, ForwardedReplies, ForwardedReply, ForwardedRequest, ForwardedShown,
-    ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedVersion, ForwardedViewed, ForwardedWritten,
-    PeerDurability, PeerKey,
+    ForwardedListed, ForwardedNodes, ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReplies, ForwardedReply,
+    ForwardedRequest, ForwardedShown, ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedVersion,
+    ForwardedViewed, ForwardedWritten, PeerDurability, PeerKey, Span as WireSpan,
 };
 use prost::Message;
 
@@ -45,9 +47,15 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::View { key, question } => WireOperation::View(typed(key, question)),
         Operation::List(listing) => WireOperation::List(ForwardedList {
             span: Some(span_to_wire(listing.span.clone())),
-            show: SHOWS.iter().position(|show| *show == listing.show).unwrap_or_default() as u32,
+            show: wire_show(listing.show),
             limit: listing.limit,
             scans: listing.scans,
+        }),
+        Operation::Watch(poll) => WireOperation::Watch(ForwardedPoll {
+            span: Some(span_to_wire(poll.span.clone())),
+            show: wire_show(poll.show),
+            cursor: wire_cursor(&poll.cursor),
+            waits: poll.waits,
         }),
     };
     let durability = request.durability.map(|durability| match durability {
@@ -67,6 +75,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         retried: request.retried,
         connection: request.connection,
         expires_ms: request.expires_ms,
+        session: request.session.as_ref().map(|session| session.to_bytes().into()),
     };
     wire.encode_to_vec().into()
 }
@@ -91,12 +100,18 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             }
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, question: wire.text },
-            WireOperation::List(ForwardedList { span, show, limit, scans }) => Operation::List(Listing {
-                span: span_from_wire(span).map_err(|error| Malformed(error.to_string()))?,
-                show: *SHOWS.get(show as usize).ok_or_else(|| malformed("an unknown kind of list"))?,
-                limit,
-                scans,
+            WireOperation::List(wire) => Operation::List(Listing {
+                span: span(wire.span)?,
+                show: show(wire.show)?,
+                limit: wire.limit,
+                scans: wire.scans,
             }),
+            WireOperation::Watch(wire) => Operation::Watch(Box::new(Poll {
+                span: span(wire.span)?,
+                show: show(wire.show)?,
+                cursor: cursor(&wire.cursor)?,
+                waits: wire.waits,
+            })),
         };
     let durability = match wire.durability.map(PeerDurability::try_from) {
         None => None,
@@ -121,6 +136,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         retried: wire.retried,
         connection: wire.connection,
         expires_ms: wire.expires_ms,
+        session: wire.session.as_deref().map(session).transpose()?,
     })
 }
 
@@ -145,9 +161,10 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             let (acks, hints) = ((*acks).into(), (*hints).into());
             WireReply::Written(ForwardedWritten { written: written.0, acks, hints, context })
         }
-        Ok(Answer::Found { versions, context }) => {
+        Ok(Answer::Found { versions, context, latest }) => {
             let context = context.as_ref().map(Context::to_bytes);
-            WireReply::Found(ForwardedFound { versions: versions.iter().map(wire_version).collect(), context })
+            let versions = versions.iter().map(wire_version).collect();
+            WireReply::Found(ForwardedFound { versions, context, latest: latest.0 })
         }
         Ok(Answer::Applied { written, acks, hints, reply }) => {
             let (acks, hints) = ((*acks).into(), (*hints).into());
@@ -159,6 +176,13 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             count: *count,
             rest: rest.clone(),
             read_bytes: *read_bytes,
+        }),
+        Ok(Answer::Polled(polled)) => WireReply::Polled(ForwardedPolled {
+            changes: polled.changes.iter().map(wire_shown).collect(),
+            cursor: wire_cursor(&polled.cursor),
+            reset: polled.reset,
+            more: polled.more,
+            replayed_bytes: polled.replayed_bytes,
         }),
         Ok(Answer::Batch { replies }) => {
             WireReply::Batch(ForwardedReplies { replies: replies.iter().map(wire_reply).collect() })
@@ -176,7 +200,7 @@ fn reply(wire: ForwardedReply, batch_allowed: bool) -> Result<Reply, Malformed> 
         }
         WireReply::Found(wire) => {
             let versions = wire.versions.into_iter().map(version).collect();
-            Ok(Ok(Answer::Found { versions, context: context(wire.context)? }))
+            Ok(Ok(Answer::Found { versions, context: context(wire.context)?, latest: Hlc(wire.latest) }))
         }
         WireReply::Applied(wire) => {
             let (acks, hints) = (small(wire.acks)?, small(wire.hints)?);
@@ -186,6 +210,10 @@ fn reply(wire: ForwardedReply, batch_allowed: bool) -> Result<Reply, Malformed> 
         WireReply::Listed(ForwardedListed { found, count, rest, read_bytes }) => {
             let found = found.into_iter().map(shown).collect::<Result<_, _>>()?;
             Ok(Ok(Answer::Listed { found, count, rest, read_bytes }))
+        }
+        WireReply::Polled(ForwardedPolled { changes, cursor: next, reset, more, replayed_bytes }) => {
+            let changes = changes.into_iter().map(shown).collect::<Result<_, _>>()?;
+            Ok(Ok(Polled { changes, cursor: cursor(&next)?, reset, more, replayed_bytes }.into()))
         }
         WireReply::Batch(wire) if batch_allowed => {
             let replies = wire.replies.into_iter().map(|wire| reply(wire, false)).collect::<Result<_, _>>()?;
@@ -224,6 +252,7 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::NotUpgraded { nodes } => {
             WireError::NotUpgraded(ForwardedNodes { nodes: nodes.iter().map(|node| node.0).collect() })
         }
+        OpError::BehindSession => WireError::BehindSession(true),
         OpError::NoOwner => WireError::NoOwner(true),
         OpError::UnderWay => WireError::UnderWay(true),
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
@@ -268,6 +297,7 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
             refused: wire.refused,
         },
         WireError::NotUpgraded(wire) => OpError::NotUpgraded { nodes: wire.nodes.into_iter().map(NodeId).collect() },
+        WireError::BehindSession(_) => OpError::BehindSession,
         WireError::NoOwner(_) => OpError::NoOwner,
         WireError::UnderWay(_) => OpError::UnderWay,
         WireError::ClockOff(offset_ms) => OpError::ClockOff { offset_ms },
@@ -318,6 +348,30 @@ fn measured(what: &str) -> &'static str {
 
 /// In the order of their numbers on the wire.
 const SHOWS: [Show; 4] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count];
+
+fn wire_show(show: Show) -> u32 {
+    SHOWS.iter().position(|known| *known == show).unwrap_or_default() as u32
+}
+
+fn show(number: u32) -> Result<Show, Malformed> {
+    SHOWS.get(number as usize).copied().ok_or_else(|| malformed("an unknown kind of list"))
+}
+
+fn span(wire: Option<WireSpan>) -> Result<Span, Malformed> {
+    span_from_wire(wire).map_err(|error| Malformed(error.to_string()))
+}
+
+fn wire_cursor(cursor: &Cursor) -> Bytes {
+    postcard::to_allocvec(cursor).expect("a cursor has only numbers and bytes").into()
+}
+
+fn cursor(bytes: &[u8]) -> Result<Cursor, Malformed> {
+    postcard::from_bytes(bytes).map_err(|_| malformed("the cursor of a watcher is damaged"))
+}
+
+fn session(bytes: &[u8]) -> Result<Box<Session>, Malformed> {
+    Session::from_bytes(bytes).map(Box::new).ok_or_else(|| malformed("the session token is damaged"))
+}
 
 fn wire_shown(shown: &Listed) -> ForwardedShown {
     let Listed { key, versions, context, value_bytes } = shown;

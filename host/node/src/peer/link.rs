@@ -7,6 +7,7 @@ use crate::metrics::Metrics;
 use futures_util::stream::{self, Stream};
 use mks_logic::id::NodeId;
 use mks_logic::message::Message;
+use mks_logic::page::Listed;
 use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::{Frame, PeerMessage};
 use std::sync::Arc;
@@ -127,15 +128,15 @@ fn weight(message: &Message) -> usize {
         Message::Forward { request, .. } => match &request.operation {
             Operation::Put { value, .. } => value.len(),
             Operation::Apply { operation: text, .. } | Operation::View { question: text, .. } => text.len(),
-            Operation::Get { .. } | Operation::Delete { .. } | Operation::Batch { .. } | Operation::List(_) => 0,
+            Operation::Get { .. } | Operation::Delete { .. } | Operation::Batch { .. } => 0,
+            Operation::List(_) | Operation::Watch(_) => 0,
         },
         Message::Sync { ask, .. } => ask.bytes(),
         Message::Synced { answer, .. } => answer.bytes(),
         Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
         Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
-        Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => {
-            found.iter().flat_map(|found| &found.versions).map(value).sum()
-        }
+        Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
+        Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
         Message::Listed { outcome: PageOutcome::Page(page), .. } => page.bytes(),
         Message::Recall { .. }
         | Message::Written { .. }

@@ -296,7 +296,10 @@ impl Pump {
         match &request.operation {
             Operation::Put { key, value } => self.write(key, Some(value)),
             Operation::Delete { key } => self.write(key, None),
-            Operation::Get { key } => Ok(Answer::Found { versions: self.versions(key)?, context: context(key, 7) }),
+            Operation::Get { key } => {
+                Ok(Answer::Found { versions: self.versions(key)?, context: context(key, 7), latest: Hlc(self.stamp) })
+            }
+            Operation::Watch(_) => Err(OpError::NoOwner),
             Operation::Apply { .. } => {
                 self.stamp += 1;
                 Ok(Answer::Applied { written: Hlc(self.stamp), acks: 2, hints: 0, reply: Some("done".into()) })

@@ -1,10 +1,11 @@
-//! Ranges and scans, over gRPC and HTTP.
+//! Ranges, scans, watches and session tokens, over gRPC and HTTP.
 
 use super::fake::{CARTS, FakeNode};
-use super::http::ask;
+use super::http::{ask, ask_with};
 use mks_logic::limits::Limits;
 use mks_proto::detail_of;
-use mks_proto::v1::{Item, Key, PutRequest, RangeRequest, ScanRequest, Show};
+use mks_proto::v1::{Item, Key, PutRequest, RangeRequest, ScanRequest, Scope, Show, WatchRequest};
+use std::collections::BTreeSet;
 use tonic::Status;
 
 fn note(keyspace: &str, partition_key: &str, sort_key: &str) -> Option<Key> {
@@ -152,5 +153,94 @@ async fn http_returns_pages_and_lines() {
     let text = String::from_utf8(lines.body).unwrap();
     assert_eq!(text.matches(r#""key":"notes""#).count(), 5, "{text}");
     assert!(text.contains(r#""next":null"#), "{text}");
+    node.stopped().await;
+}
+
+#[tokio::test]
+async fn messages_of_a_scan_fit_a_default_client_whatever_makes_items_large() {
+    let node = FakeNode::start().await;
+    let mut kv = node.kv().await;
+    let long_keys = (0..600).map(|i| (note("", &format!("{i:04000}"), &"s".repeat(4_000)), 1));
+    let large_values = [("a", 400_000), ("b", 400_000), ("c", 4_000_000), ("d", 400_000)];
+    for (key, bytes) in long_keys.chain(large_values.map(|(name, bytes)| (note(CARTS, name, ""), bytes))) {
+        kv.put(PutRequest { key, value: vec![0; bytes].into(), options: None }).await.unwrap();
+    }
+    for (keyspace, expected) in [("", 600), (CARTS, 4)] {
+        let request = ScanRequest { keyspace: keyspace.into(), ..ScanRequest::default() };
+        let (mut parts, mut count) = (kv.scan(request).await.unwrap().into_inner(), 0);
+        while let Some(part) = parts.message().await.unwrap() {
+            count += part.items.len();
+        }
+        assert_eq!(count, expected);
+    }
+    node.stopped().await;
+}
+
+#[tokio::test]
+async fn a_watch_that_makes_no_sense_or_has_no_room_is_refused_with_its_cause() {
+    let node = FakeNode::start().await;
+    let mut kv = node.kv().await;
+    let watch = || WatchRequest { key: note("", "notes", "a"), ..WatchRequest::default() };
+    let _full = node.handle.scans.watch(4_096).unwrap();
+    for (request, word, piece) in [
+        (WatchRequest::default(), "INVALID", "key is missing"),
+        (WatchRequest { scope: 9, ..watch() }, "INVALID", "scope is 9"),
+        (WatchRequest { scope: Scope::Keyspace.into(), ..watch() }, "INVALID", "has a key"),
+        (WatchRequest { scope: Scope::PartitionKey.into(), ..watch() }, "INVALID", "has a sort key"),
+        (WatchRequest { segments: 2, ..watch() }, "INVALID", "segments"),
+        (WatchRequest { show: Show::Count.into(), ..watch() }, "INVALID", "values or keys"),
+        (WatchRequest { token: "nonsense".into(), ..watch() }, "BAD_TOKEN", "damaged"),
+        (watch(), "BUSY", "watched_partitions_max"),
+    ] {
+        let (said, message) = reason(kv.watch(request.clone()).await.unwrap_err());
+        assert!(said == word && message.contains(piece), "{request:?}: {said} {message}");
+    }
+    assert_eq!(ask(&node, "GET", "/v1/keyspaces/default/watch?prefix=a").await.error(), (400, "INVALID".into()));
+    node.stopped().await;
+}
+
+#[tokio::test]
+async fn http_carries_a_session_token_in_a_header_also_for_absent_keys() {
+    let node = FakeNode::start().await;
+    let send = async |method, token: &str| {
+        ask_with(&node, method, "/v1/keyspaces/default/keys/k", &format!("mks-session: {token}\r\n"), b"").await
+    };
+    let mut token = "new".to_owned();
+    for (method, status) in [("PUT", 200), ("GET", 200), ("DELETE", 200), ("GET", 404)] {
+        let page = send(method, &token).await;
+        assert_eq!(page.status, status);
+        token.clone_from(&page.headers["mks-session"]);
+    }
+    let last = node.seen().pop().unwrap();
+    assert_eq!(last.session.unwrap().latest(last.operation.key().unwrap()).unwrap().0, 2, "that of the delete");
+    assert_eq!(send("GET", &token[..12]).await.error(), (400, "BAD_TOKEN".into()));
+    node.stopped().await;
+}
+
+/// The refusal of an unknown parameter lists those that the node knows.
+#[tokio::test]
+async fn the_openapi_description_has_exactly_the_parameters_that_the_node_takes() {
+    let node = FakeNode::start().await;
+    let json = |body: &[u8]| -> serde_json::Value { serde_json::from_slice(body).unwrap() };
+    let api = json(&ask(&node, "GET", "/openapi.json").await.body);
+    let mut checked = 0;
+    for (path, methods) in api["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            let path = path.replace("{keyspace}", "default").replace("{key}", "k") + "?unknown";
+            let page = ask(&node, &method.to_uppercase(), &path).await;
+            let Some(parameters) = operation["parameters"].as_array() else {
+                assert_eq!(page.status, 200, "{path}");
+                continue;
+            };
+            let parameters = parameters.iter().map(|link| api.pointer(&link["$ref"].as_str().unwrap()[1..]).unwrap());
+            let in_query = parameters.filter(|parameter| parameter["in"] == "query");
+            let described: BTreeSet<&str> = in_query.map(|parameter| parameter["name"].as_str().unwrap()).collect();
+            let error = json(&page.body);
+            let (_, known) = error["error"]["message"].as_str().unwrap().split_once("; use ").unwrap();
+            assert_eq!(described, known.split(", ").collect(), "{method} {path}");
+            checked += 1;
+        }
+    }
+    assert_eq!(checked, 6);
     node.stopped().await;
 }

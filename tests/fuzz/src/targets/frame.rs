@@ -76,7 +76,11 @@ pub(super) fn messages() -> Vec<Message> {
         Message::Forwarded { tag, reply: Err(OpError::NoOwner) },
         Message::Forwarded {
             tag,
-            reply: Ok(Answer::Found { versions: vec![version(3, 4, Some(b"other"))], context: Some(past()) }),
+            reply: Ok(Answer::Found {
+                versions: vec![version(3, 4, Some(b"other"))],
+                context: Some(past()),
+                latest: Hlc(4),
+            }),
         },
     ];
     messages.extend(asks().map(|ask| Message::Sync { tag, table: TableDigest(8), ask }));

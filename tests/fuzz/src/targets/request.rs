@@ -75,6 +75,7 @@ fn assert_within_limits(request: &Request) {
         }
         Operation::Get { key } | Operation::Delete { key } => fits(key, None),
         Operation::Apply { key, operation: text } | Operation::View { key, question: text } => fits(key, Some(text)),
+        Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),
     }
     assert!(request.quorum.is_none_or(|quorum| (1..=3).contains(&quorum)), "{request:?}");
@@ -105,7 +106,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let forwarded = request_of(Operation::Put { key: super::frame::key("b"), value: "forwarded".into() });
     let replies = [
         Ok(Answer::Written { written: Hlc(7), acks: 2, context: None, hints: 0 }),
-        Ok(Answer::Found { versions: vec![version(1, 2, Some(b"value"))], context: Some(past()) }),
+        Ok(Answer::Found { versions: vec![version(1, 2, Some(b"value"))], context: Some(past()), latest: Hlc(4) }),
         Ok(Answer::Batch {
             replies: vec![
                 Err(OpError::NoOwner),

@@ -23,12 +23,15 @@ mod ranges;
 mod replies;
 mod scrub;
 mod seals;
+mod sessions;
 pub mod siblings;
 mod stamps;
 mod sums;
 pub mod visibility;
+mod watched;
 
 use crate::clients::Asked;
+use crate::sessions::SessionRead;
 use crate::site::Site;
 use mks_logic::context::Context;
 use mks_logic::event::{Effect, Input, WriteJob};
@@ -38,6 +41,7 @@ use mks_logic::record::Record;
 use mks_logic::request::Reply;
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;
+use mks_logic::watch::Polled;
 
 /// `Err`: what was seen that must not be.
 pub type Verdict = Result<(), String>;
@@ -100,6 +104,16 @@ pub trait Invariant {
         Ok(())
     }
 
+    /// The watcher with this number gets an answer.
+    fn polled(&mut self, _site: &Site, _watcher: usize, _polled: &Polled) -> Verdict {
+        Ok(())
+    }
+
+    /// A read with a session token gets its reply.
+    fn read_in_session(&mut self, _site: &Site, _read: &SessionRead, _reply: &Reply) -> Verdict {
+        Ok(())
+    }
+
     /// Faults are over, and everybody has had time; nothing was asked since.
     fn settled(&mut self, _site: &Site) -> Verdict {
         Ok(())
@@ -138,10 +152,12 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<replies::Replies>::default(),
         Box::<scrub::Scrub>::default(),
         Box::<seals::Seals>::default(),
+        Box::<sessions::Sessions>::default(),
         Box::<siblings::Siblings>::default(),
         Box::<stamps::Stamps>::default(),
         Box::<sums::Sums>::default(),
         Box::<visibility::Visibility>::default(),
+        Box::<watched::Watched>::default(),
     ]
 }
 

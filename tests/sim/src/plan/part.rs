@@ -25,5 +25,7 @@ pub(crate) const RELEASES: u64 = 30;
 pub(crate) const SET_BACK: u64 = 29;
 pub(crate) const DROPS: u64 = 31;
 pub(crate) const LISTS: u64 = 32;
+pub(crate) const WATCHERS: u64 = 33;
+pub(crate) const SESSIONS: u64 = 34;
 /// And one part per class of faults from here on.
 pub(crate) const FAULTS: u64 = 100;

@@ -1,6 +1,6 @@
 //! Claims about pages of keys: three nodes with disks that lack some of the writes.
 
-use crate::event::{Input, Operation, Request, Ticket, WriteJob};
+use crate::event::{Input, Item, Operation, Request, Ticket, WriteJob};
 use crate::id::{Key, KeyspaceId, NodeId};
 use crate::limits::Limits;
 use crate::message::WriteOutcome;
@@ -15,17 +15,17 @@ use crate::testing::{
 use crate::time::Hlc;
 use std::collections::BTreeMap;
 
-fn note(keyspace: KeyspaceId, sort_key: &str) -> Key {
+pub(super) fn note(keyspace: KeyspaceId, sort_key: &str) -> Key {
     Key { keyspace, sort_key: sort_key.to_owned().into(), ..key("notes") }
 }
 
-fn all(keyspace: KeyspaceId) -> Listing {
+pub(super) fn all(keyspace: KeyspaceId) -> Listing {
     let span = Span::of_sort_keys(&note(keyspace, ""), PARTITION_BITS, b"", None);
     Listing { span, show: Show::Values, limit: 1_000, scans: false }
 }
 
 /// A write that only these nodes have.
-fn write(town: &Town, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
+pub(super) fn write(town: &Town, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
     let plain = job(key, version(nodes[0], at, Hlc(at), value));
     let mut policy = plain.policy;
     (policy.resolver, policy.causal, policy.role) = match key.keyspace {
@@ -208,4 +208,13 @@ fn nodes_of_the_last_release_are_named_where_they_are_needed() {
     assert_eq!(named, nodes);
     let text = OpError::NotUpgraded { nodes }.to_string();
     assert!(text.contains("n2, n3 run a release without ranges") && text.contains("Upgrade n2, n3"), "{text}");
+}
+
+#[test]
+fn an_item_with_a_time_of_expiry_is_refused_where_values_have_no_lifetime() {
+    let mut town = Town::new(&Limits::default());
+    let item = Item { key: note(WORDS, "a"), value: Some("a".into()), context: None, expires_ms: Some(u64::MAX) };
+    let request = Request::new(Operation::Batch { items: vec![item] });
+    town.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+    assert!(matches!(town.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));
 }

@@ -63,7 +63,7 @@ fn told(solo: &mut Solo, job: &AskJob, merged: Result<Merged, ResolveError>) -> 
 }
 
 fn found(effects: &[Effect]) -> (Vec<Version>, Context) {
-    let Some(Ok(Answer::Found { versions, context })) = reply(effects) else { panic!("{effects:?}") };
+    let Some(Ok(Answer::Found { versions, context, .. })) = reply(effects) else { panic!("{effects:?}") };
     (versions, context.expect("the keyspace is causal"))
 }
 
@@ -146,12 +146,12 @@ fn where_owners_settle_by_value_a_reader_gets_what_they_would_make_of_their_diff
     let mut solo = solo();
     let words = Key { keyspace: WORDS, ..key("k") };
     let get = || Request::new(Operation::Get { key: words.clone() });
-    let found = |versions| Some(Ok(Answer::Found { versions, context: None }));
+    let found = |versions| Some(Ok(Answer::Found { versions, context: None, latest: Hlc::ZERO }));
     let out = read(&mut solo, get(), &record([milk()]), &record([milk()]));
     assert_eq!(reply(&out), found(vec![milk()]), "they agree");
     let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
     let out = solo.feed(Input::Told { job: job.job, told: Told::Merge(Ok(Merged::Value("eggs milk".into()))) });
-    let Some(Ok(Answer::Found { versions, context: None })) = reply(&out) else { panic!("{out:?}") };
+    let Some(Ok(Answer::Found { versions, context: None, .. })) = reply(&out) else { panic!("{out:?}") };
     assert_eq!((versions.len(), &versions[0].value, versions[0].written), (1, &Some("eggs milk".into()), Hlc(9)));
     let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
     let no_room = Err(ResolveError::NoRoom("no memory".into()));

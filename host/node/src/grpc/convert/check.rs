@@ -1,6 +1,7 @@
 //! Client requests, checked against the limits of this node and the cluster of this moment.
 
 mod list;
+mod watch;
 
 use crate::fault::{Fault, Reason};
 use crate::token::{BadToken, Tokens};
@@ -11,6 +12,7 @@ use mks_logic::event::{Item, OpError, Operation, Request};
 use mks_logic::id::{Key, KeyspaceId};
 use mks_logic::limits::Limits;
 use mks_logic::port;
+use mks_logic::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -108,6 +110,7 @@ impl<'a> Checker<'a> {
             sloppy: false,
             node_confirms: node_confirms(options.node_confirms, keyspace)?,
             connection: 0,
+            session: self.session_token(&options.session)?,
         })
     }
 
@@ -216,6 +219,15 @@ impl<'a> Checker<'a> {
         self.tokens.open(self.state.cluster, key, token).map(Some).map_err(hint)
     }
 
+    fn session_token(self, token: &[u8]) -> Result<Option<Box<Session>>, Fault> {
+        if token.is_empty() {
+            return Ok(None);
+        }
+        let message = "the session token is damaged, or of another cluster; nothing was done. Begin a new session";
+        let session = self.tokens.open_session(self.state.cluster, token);
+        session.map(|session| Some(Box::new(session))).ok_or_else(|| Fault::new(Reason::BadToken, message))
+    }
+
     fn value_size(self, value: &Bytes) -> Result<(), Fault> {
         size("the value", value.len(), self.limits.value_bytes_max)
     }
@@ -239,6 +251,7 @@ impl<'a> Checker<'a> {
             sloppy: options.sloppy,
             node_confirms: confirms_of_all,
             connection: 0,
+            session: self.session_token(&options.session)?,
         })
     }
 

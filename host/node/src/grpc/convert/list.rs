@@ -1,12 +1,13 @@
-//! Pages of keys as answers.
+//! Pages of keys and of changes as answers.
 
 use super::get_response;
 use crate::fault::Fault;
 use crate::token::Seals;
+use crate::watch::Notice;
 use bytes::Bytes;
 use mks_logic::event::{Answer, Reply};
 use mks_logic::page::Listed;
-use mks_proto::v1::{Item, RangeResponse};
+use mks_proto::v1::{Change, Item, RangeResponse, WatchResponse};
 
 /// The answer to a range.
 ///
@@ -26,10 +27,28 @@ pub(super) fn response(found: Vec<Listed>, count: u64, rest: Option<&Bytes>, sea
 /// The keys of a page.
 #[must_use]
 pub fn items(found: Vec<Listed>, seals: &Seals) -> Vec<Item> {
-    let item = |Listed { key, versions, context, value_bytes }| {
-        let context = seals.seal_item(&key, context.as_ref());
-        let record = get_response(versions, context).ok();
-        Item { partition_key: key.partition_key, sort_key: key.sort_key, record, value_bytes }
+    found.into_iter().map(|listed| item(listed, seals)).collect()
+}
+
+fn item(Listed { key, versions, context, value_bytes }: Listed, seals: &Seals) -> Item {
+    let context = seals.seal_item(&key, context.as_ref());
+    let record = get_response(versions, context).ok();
+    Item { partition_key: key.partition_key, sort_key: key.sort_key, record, value_bytes }
+}
+
+/// A message of a watch.
+#[must_use]
+pub fn watched(Notice { partition, changes, seals, token, reset, live }: Notice) -> WatchResponse {
+    let change = |mut listed: Listed| {
+        let written = listed.versions.iter().map(|version| version.written.0).max().unwrap_or(0);
+        listed.versions.retain(|version| !version.is_tombstone());
+        Change { deleted: listed.versions.is_empty(), written, item: Some(item(listed, &seals)) }
     };
-    found.into_iter().map(item).collect()
+    WatchResponse {
+        partition: partition.0.into(),
+        changes: changes.into_iter().map(change).collect(),
+        token,
+        reset,
+        live,
+    }
 }

@@ -6,7 +6,7 @@ mod timeout;
 
 pub use check::Checker;
 pub(crate) use check::durability;
-pub use list::{items, ranged};
+pub use list::{items, ranged, watched};
 pub use timeout::timeout_of;
 
 use crate::fault::{Fault, Reason};
@@ -25,7 +25,7 @@ use mks_proto::v1::{
 /// # Errors
 /// What the reply says.
 pub fn written(reply: Reply, seals: &Seals) -> Result<WriteResponse, Fault> {
-    written_part(reply, seals, 0)
+    Ok(WriteResponse { session: seals.seal_session(&reply), ..written_part(reply, seals, 0)? })
 }
 
 fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteResponse, Fault> {
@@ -42,12 +42,12 @@ fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteRespons
 /// # Errors
 /// What the reply says; [`Reason::NotFound`] when the key is absent.
 pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
+    let session = seals.seal_session(&reply);
     match reply? {
-        Answer::Found { versions, context } => {
-            let token = seals.seal(0, context.as_ref());
-            let absent = |context| Fault { context, ..Fault::new(Reason::NotFound, "the key is absent") };
-            get_response(versions, token).map_err(absent)
-        }
+        Answer::Found { versions, context, .. } => match get_response(versions, seals.seal(0, context.as_ref())) {
+            Ok(found) => Ok(GetResponse { session, ..found }),
+            Err(context) => Err(Fault { context, session, ..Fault::new(Reason::NotFound, "the key is absent") }),
+        },
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -57,8 +57,9 @@ pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
 /// # Errors
 /// What the reply says about the batch as a whole.
 pub fn batch(reply: Reply, seals: &Seals) -> Result<BatchResponse, Fault> {
+    let session = seals.seal_session(&reply);
     match reply? {
-        Answer::Batch { replies } => Ok(batch_response(replies, seals)),
+        Answer::Batch { replies } => Ok(batch_response(replies, seals, session)),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -94,17 +95,15 @@ fn apply_response(written: Hlc, (acks, hints): (u8, u8), reply: Option<Bytes>) -
 #[must_use]
 pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
     use session_result::Result;
-    let mut absent = Bytes::new();
+    let session = seals.seal_session(&reply);
     let result = match reply {
         Ok(Answer::Written { written, acks, hints, context }) => {
-            Result::Written(write_response(written, (acks, hints), seals.seal(0, context.as_ref())))
+            let written = write_response(written, (acks, hints), seals.seal(0, context.as_ref()));
+            Result::Written(WriteResponse { session, ..written })
         }
-        Ok(Answer::Found { versions, context }) => match get_response(versions, seals.seal(0, context.as_ref())) {
-            Ok(found) => Result::Found(found),
-            Err(context) => {
-                absent = context;
-                Result::NotFound(true)
-            }
+        Ok(Answer::Found { versions, context, .. }) => match get_response(versions, seals.seal(0, context.as_ref())) {
+            Ok(found) => Result::Found(GetResponse { session, ..found }),
+            Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
         Ok(Answer::Applied { written, acks, hints, reply }) => {
             Result::Applied(apply_response(written, (acks, hints), reply))
@@ -114,20 +113,21 @@ pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
         Ok(Answer::Listed { found, count, rest, .. }) => {
             Result::Ranged(list::response(found, count, rest.as_ref(), seals))
         }
-        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, seals)),
+        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, seals, session)),
+        Ok(Answer::Polled(_)) => Result::Error(Fault::wrong_answer().into()),
         Err(error) => Result::Error(Fault::from(error).into()),
     };
-    SessionResult { id, context: absent, result: Some(result) }
+    SessionResult { id, result: Some(result), ..SessionResult::default() }
 }
 
 /// The answer to an operation of a session that was refused before the pump saw it.
 #[must_use]
 pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
-    SessionResult { id, context: Bytes::new(), result: Some(session_result::Result::Error(fault.into())) }
+    SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
 }
 
 fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
-    WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context }
+    WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
 /// `Err`: there is no version; the context as it was.
@@ -138,17 +138,19 @@ fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetRe
         expires_ms: version.expires_ms,
     });
     match versions.next() {
-        Some(version) => Ok(GetResponse { version: Some(version), siblings: versions.collect(), context }),
+        Some(version) => {
+            Ok(GetResponse { version: Some(version), siblings: versions.collect(), context, session: Bytes::new() })
+        }
         None => Err(context),
     }
 }
 
-fn batch_response(replies: Vec<Reply>, seals: &Seals) -> BatchResponse {
+fn batch_response(replies: Vec<Reply>, seals: &Seals, session: Bytes) -> BatchResponse {
     use batch_result::Result;
     let one = |(part, reply)| match written_part(reply, seals, part) {
         Ok(response) => Result::Written(response),
         Err(fault) => Result::Error(fault.into()),
     };
     let results = replies.into_iter().enumerate().map(|reply| BatchResult { result: Some(one(reply)) });
-    BatchResponse { results: results.collect() }
+    BatchResponse { results: results.collect(), session }
 }

@@ -20,14 +20,14 @@ pub(in crate::peer) fn span_from_wire(span: Option<wire::Span>) -> Result<Span, 
 }
 
 pub(super) fn ask_to_wire(epoch: Epoch, table: TableDigest, ask: PageAsk) -> wire::List {
-    let PageAsk { span, records_max, bytes_max, known, scans } = ask;
+    let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
     let (span, epoch, table) = (Some(span_to_wire(span)), epoch.0, table.0);
     wire::List { span, epoch, table, records_max, bytes_max, known, scans }
 }
 
 pub(super) fn ask_from_wire(ask: wire::List) -> Result<PageAsk, Malformed> {
     let wire::List { span, records_max, bytes_max, known, scans, .. } = ask;
-    Ok(PageAsk { span: span_from_wire(span)?, records_max, bytes_max, known, scans })
+    Ok(PageAsk { span: span_from_wire(span)?, records_max, bytes_max, known, only: None, scans })
 }
 
 pub(super) fn outcome_to_wire(outcome: PageOutcome) -> wire::Listed {
@@ -73,7 +73,7 @@ pub(super) fn samples(tag: mks_logic::message::Tag) -> Vec<mks_logic::message::M
         end: "b".into(),
         reverse: true,
     };
-    let ask = PageAsk { span, records_max: 7, bytes_max: 8, known: vec![9, 10], scans: true };
+    let ask = PageAsk { span, records_max: 7, bytes_max: 8, known: vec![9, 10], only: None, scans: true };
     let outcomes = [
         PageOutcome::Page(Page { rows: vec![row], missing: vec![0, 3], stop: Some("".into()) }),
         PageOutcome::Page(Page::default()),

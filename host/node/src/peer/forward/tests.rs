@@ -1,7 +1,6 @@
 //! Forwarded requests and their replies arrive as they were sent.
 
 use super::*;
-use mks_logic::page::Span;
 
 fn some_key() -> Key {
     Key { keyspace: KeyspaceId(7), partition_key: "partition".into(), sort_key: "sort".into() }
@@ -31,6 +30,12 @@ fn requests() -> Vec<Request> {
             limit: 7,
             scans: true,
         }),
+        Operation::Watch(Box::new(Poll {
+            span: Span::of_sort_keys(&some_key(), 8, b"a", None),
+            show: Show::Keys,
+            cursor: Cursor::new(true),
+            waits: true,
+        })),
         Operation::Batch { items: vec![item(Some("v")), item(Some("")), item(None)] },
     ];
     let chosen = |durability, number: u8| Request {
@@ -43,6 +48,7 @@ fn requests() -> Vec<Request> {
         sloppy: number > 0,
         node_confirms: Some(number),
         retried: number > 0,
+        session: Some(Box::default()),
         expires_ms: Some(number.into()),
         ..Request::new(Operation::Delete { key: some_key() })
     };
@@ -86,9 +92,10 @@ fn replies() -> Vec<Reply> {
         Err(OpError::Type { error: TypeError::Failed("it trapped".into()) }),
         Err(OpError::Type { error: TypeError::Quarantined("words@0.1.0".into()) }),
         Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 0, context: Some(some_context()) }),
-        Ok(Answer::Found { versions: Vec::new(), context: None }),
-        Ok(Answer::Found { versions: Vec::new(), context: Some(Context::default()) }),
+        Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: None }),
+        Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: Some(Context::default()) }),
         Ok(Answer::Found {
+            latest: Hlc(8),
             versions: vec![version(Some("v")), version(Some("")), version(None)],
             context: Some(some_context()),
         }),
@@ -101,6 +108,8 @@ fn replies() -> Vec<Reply> {
         Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 1 }),
         Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0 }),
         Err(OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 0, refused }),
+        Ok(Polled { reset: true, replayed_bytes: 9, ..Polled::empty(Cursor::new(false), true) }.into()),
+        Err(OpError::BehindSession),
         Err(OpError::NoOwner),
         Err(OpError::UnderWay),
         Err(OpError::ContextNeeded),

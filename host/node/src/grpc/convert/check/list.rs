@@ -9,6 +9,7 @@ use mks_logic::event::{Operation, Request};
 use mks_logic::id::PartitionId;
 use mks_logic::page::{Listing, Show, Span};
 use mks_proto::v1;
+use std::ops::Range;
 
 /// Most items of a page.
 const LIMIT_MAX: u32 = 1_000;
@@ -43,20 +44,12 @@ impl Checker<'_> {
     pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
         let (id, keyspace) = self.keyspace(&keyspace)?;
-        let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
-        if segments > count || segment >= segments {
-            return Err(Fault::invalid(format!(
-                "segment {segment} of {segments} does not exist; this cluster can be read in up to {count} segments, \
-                 and the first one is 0"
-            )));
-        }
+        let partitions = self.segment(segment, segments)?;
         for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
             if number == Some(0) {
                 return Err(Fault::invalid(format!("{what} is 0, so nothing could be read; leave it out")));
             }
         }
-        let of = |segment: u32| (u64::from(segment) * u64::from(count) / u64::from(segments)) as u32;
-        let partitions = of(segment)..of(segment + 1);
         let mut span = Span::of_partition(id, PartitionId(partitions.start as u16));
         if !next.is_empty() {
             let boundary = cursor::open(self.state.cluster, (&span, true), &next).map_err(bad_token)?;
@@ -73,6 +66,19 @@ impl Checker<'_> {
         Ok(Walk { request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
+    /// The partitions of one segment; 0 segments are one.
+    pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
+        let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
+        if segments > count || segment >= segments {
+            return Err(Fault::invalid(format!(
+                "segment {segment} of {segments} does not exist; this cluster can be read in up to {count} segments, \
+                 and the first one is 0"
+            )));
+        }
+        let of = |segment: u32| (u64::from(segment) * u64::from(count) / u64::from(segments)) as u32;
+        Ok(of(segment)..of(segment + 1))
+    }
+
     /// What is left of a list behind a token.
     fn resume(self, (span, scans): (Span, bool), next: &Bytes) -> Result<Span, Fault> {
         if next.is_empty() {
@@ -87,11 +93,11 @@ impl Checker<'_> {
     }
 }
 
-fn bad_token(error: cursor::BadToken) -> Fault {
+pub(super) fn bad_token(error: cursor::BadToken) -> Fault {
     Fault::new(Reason::BadToken, format!("{error}; nothing was read. Begin again without it"))
 }
 
-fn show_of(number: i32) -> Result<Show, Fault> {
+pub(super) fn show_of(number: i32) -> Result<Show, Fault> {
     match v1::Show::try_from(number) {
         Ok(v1::Show::Unspecified | v1::Show::Values) => Ok(Show::Values),
         Ok(v1::Show::Keys) => Ok(Show::Keys),
@@ -127,7 +133,7 @@ fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<
 }
 
 /// The least bytes above all that begin with `prefix`. `None`: there are none, or every key begins so.
-fn above(prefix: &[u8]) -> Option<Bytes> {
+pub(super) fn above(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut above = prefix[..=last].to_vec();
     above[last] += 1;

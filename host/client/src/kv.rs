@@ -1,0 +1,244 @@
+//! Reads and writes. Each is an operation of `Kv.Session`, sent through an owner's pipeline or as a call of its own.
+
+use crate::client::{Client, Retry};
+use crate::connect::kv_client;
+use crate::error::{Change, Error, detail_of, is_absence};
+use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
+use crate::request::Siblings;
+use crate::request_id::request_id;
+use bytes::Bytes;
+use mks_proto::v1::session_operation::Operation;
+use mks_proto::v1::session_result::Result as Answer;
+use mks_proto::v1::{
+    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRequest, GetRequest, GetResponse, Key, PutRequest,
+    RangeRequest, RangeResponse, SessionResult, ViewRequest, ViewResponse, WriteResponse,
+};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+impl Client {
+    /// Stores a value.
+    ///
+    /// # Errors
+    /// [`Error::may_have_happened`] says what state the write left.
+    pub async fn put(&self, request: PutRequest) -> Result<WriteResponse, Error> {
+        self.write(Operation::Put(request)).await
+    }
+
+    /// Removes a value.
+    ///
+    /// # Errors
+    /// See [`Self::put`].
+    pub async fn delete(&self, request: DeleteRequest) -> Result<WriteResponse, Error> {
+        self.write(Operation::Delete(request)).await
+    }
+
+    async fn write(&self, operation: Operation) -> Result<WriteResponse, Error> {
+        match self.call(Retry::Write, operation).await? {
+            Answer::Written(written) => Ok(written),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    /// Reads a key. The answer for an absent key has no version. In a causal keyspace it has a context, and
+    /// [`Self::get_siblings`] is easier to use.
+    ///
+    /// # Errors
+    /// When too few replicas answered, or no node did.
+    pub async fn get(&self, request: GetRequest) -> Result<GetResponse, Error> {
+        match self.call(Retry::Read, Operation::Get(request)).await? {
+            Answer::Found(found) => Ok(found),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    /// Reads all versions of a key in a causal keyspace, and the context with which a write replaces them.
+    ///
+    /// # Errors
+    /// See [`Self::get`].
+    pub async fn get_siblings(&self, request: GetRequest) -> Result<Siblings, Error> {
+        self.get(request).await.map(Siblings::from)
+    }
+
+    /// Puts and deletes several keys. Each item has a result of its own: some can fail while others are written.
+    ///
+    /// # Errors
+    /// See [`Self::put`].
+    pub async fn batch(&self, request: BatchRequest) -> Result<BatchResponse, Error> {
+        match self.call(Retry::Write, Operation::Batch(request)).await? {
+            Answer::Batch(results) => Ok(results),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    /// Changes a value by an operation of its data type. The operation counts once, also if several nodes are asked: a
+    /// request without an id gets one.
+    ///
+    /// # Errors
+    /// See [`Self::put`].
+    pub async fn apply(&self, mut request: ApplyRequest) -> Result<ApplyResponse, Error> {
+        let options = request.options.get_or_insert_default();
+        if options.request_id.is_empty() {
+            options.request_id = request_id();
+        }
+        match self.call(Retry::Once, Operation::Apply(request)).await? {
+            Answer::Applied(applied) => Ok(applied),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    /// Asks the data type of a value a question. An absent key has no answer.
+    ///
+    /// # Errors
+    /// See [`Self::get`].
+    pub async fn view(&self, request: ViewRequest) -> Result<Option<ViewResponse>, Error> {
+        match self.call(Retry::Read, Operation::View(request)).await? {
+            Answer::Viewed(viewed) => Ok(Some(viewed)),
+            Answer::Found(GetResponse { version: None, .. }) => Ok(None),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    /// Reads one page of the keys that share a partition key. [`Self::pages`] reads all of them.
+    ///
+    /// # Errors
+    /// See [`Self::get`].
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        match self.call(Retry::Read, Operation::Range(request)).await? {
+            Answer::Ranged(page) => Ok(page),
+            _ => Err(mismatch().into()),
+        }
+    }
+
+    async fn call(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
+        let mut session = match &self.session {
+            Some(session) => Some(session.lock().await),
+            None => None,
+        };
+        let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
+        let routes = self.routes();
+        let owners =
+            routes.as_ref().zip(key_of(&operation)).map(|(routes, key)| routes.owners(key)).unwrap_or_default();
+        let was_sent = AtomicBool::new(false);
+        let attempt = |address: &str, channel| {
+            let mut operation = operation.clone();
+            if let Operation::Apply(ApplyRequest { options: Some(options), .. }) = &mut operation {
+                options.retried |= was_sent.swap(true, Ordering::Relaxed);
+            }
+            let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
+            send(operation, pipeline, channel)
+        };
+        let answer = self.ask(retry, (Change::Data, deadline), &owners, attempt).await?;
+        if let Some(token) = &mut session
+            && let Answer::Written(WriteResponse { session, .. })
+            | Answer::Found(GetResponse { session, .. })
+            | Answer::Batch(BatchResponse { session, .. }) = &answer
+            && !session.is_empty()
+        {
+            **token = Bytes::copy_from_slice(session);
+        }
+        Ok(answer)
+    }
+}
+
+/// Sends an operation to one node. An absent key is a [`GetResponse`] without a version.
+async fn send(operation: Operation, pipeline: Option<&Pipeline>, channel: Channel) -> Result<Response<Answer>, Status> {
+    let absent =
+        |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
+    if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
+        && let Some(result) = pipeline.call(operation.clone()).await
+    {
+        let SessionResult { result, context, session, .. } = result?;
+        return match result.ok_or_else(mismatch)? {
+            Answer::NotFound(_) => Ok(absent(context, session)),
+            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
+            answer => Ok(Response::new(answer)),
+        };
+    }
+    let reads_key = matches!(operation, Operation::Get(_) | Operation::View(_));
+    Box::pin(unary(operation, channel)).await.or_else(|status| {
+        let detail = detail_of(&status);
+        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(status) }
+    })
+}
+
+async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer>, Status> {
+    let mut kv = kv_client(channel);
+    Ok(match operation {
+        Operation::Put(request) => kv.put(request).await?.map(Answer::Written),
+        Operation::Get(request) => kv.get(request).await?.map(Answer::Found),
+        Operation::Delete(request) => kv.delete(request).await?.map(Answer::Written),
+        Operation::Batch(request) => kv.batch(request).await?.map(Answer::Batch),
+        Operation::Apply(request) => kv.apply(request).await?.map(Answer::Applied),
+        Operation::View(request) => kv.view(request).await?.map(Answer::Viewed),
+        Operation::Range(request) => kv.range(request).await?.map(Answer::Ranged),
+    })
+}
+
+fn mismatch() -> Status {
+    Status::internal("the answer of the node does not match the request")
+}
+
+/// The key whose owners get the operation.
+fn key_of(operation: &Operation) -> Option<&Key> {
+    match operation {
+        Operation::Put(PutRequest { key, .. })
+        | Operation::Get(GetRequest { key, .. })
+        | Operation::Delete(DeleteRequest { key, .. })
+        | Operation::Apply(ApplyRequest { key, .. })
+        | Operation::View(ViewRequest { key, .. })
+        | Operation::Range(RangeRequest { key, .. }) => key.as_ref(),
+        Operation::Batch(batch) => batch.items.first()?.key.as_ref(),
+    }
+}
+
+/// Adds the client's session token, and its deadline if the operation has none. Returns the deadline.
+fn fill_options(operation: &mut Operation, default_ms: Option<u64>, token: Option<&Bytes>) -> Option<Duration> {
+    let (deadline_ms, session) = match operation {
+        Operation::Put(PutRequest { options, .. })
+        | Operation::Delete(DeleteRequest { options, .. })
+        | Operation::Batch(BatchRequest { options, .. })
+        | Operation::Apply(ApplyRequest { options, .. }) => {
+            let options = options.get_or_insert_default();
+            (&mut options.deadline_ms, &mut options.session)
+        }
+        Operation::Get(GetRequest { options, .. })
+        | Operation::View(ViewRequest { options, .. })
+        | Operation::Range(RangeRequest { options, .. }) => {
+            let options = options.get_or_insert_default();
+            (&mut options.deadline_ms, &mut options.session)
+        }
+    };
+    if let Some(token) = token {
+        session.clone_from(token);
+    }
+    *deadline_ms = deadline_ms.or(default_ms);
+    deadline_ms.map(Duration::from_millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_proto::v1::{ReadOptions, WriteOptions};
+
+    #[test]
+    fn the_deadline_of_the_client_counts_for_requests_that_have_none() {
+        let put = |deadline_ms| {
+            let options = Some(WriteOptions { w: Some(3), deadline_ms, ..WriteOptions::default() });
+            Operation::Put(PutRequest { options, ..PutRequest::default() })
+        };
+        let range = |deadline_ms| {
+            let options = Some(ReadOptions { deadline_ms, ..ReadOptions::default() });
+            Operation::Range(RangeRequest { options, ..RangeRequest::default() })
+        };
+        for make in [put, range] {
+            for (own, default, sent) in [(None, None, None), (None, Some(9), Some(9)), (Some(5), Some(9), Some(5))] {
+                let mut operation = make(own);
+                assert_eq!(fill_options(&mut operation, default, None), sent.map(Duration::from_millis));
+                assert_eq!(operation, make(sent));
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Which nodes own a key, and the connections to them. Outdated routes cost one hop: any node serves any key.
+
+use crate::pipeline::Pipeline;
+use mks_proto::v1::{Key, RingResponse};
+use std::collections::HashMap;
+use tonic::transport::Channel;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The cluster at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    /// The addresses that the client was given, and those of all links.
+    pub(crate) addresses: Vec<String>,
+    pub(crate) ring: RingResponse,
+    pub(crate) keyspaces: HashMap<String, Placement>,
+    /// By node id.
+    pub(crate) links: HashMap<u64, Link>,
+}
+
+/// What places the keys of a keyspace.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Placement {
+    pub(crate) id: u32,
+    pub(crate) copies: usize,
+}
+
+/// A connection to a member.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    pub(crate) address: String,
+    pub(crate) channel: Channel,
+    pub(crate) pipeline: Pipeline,
+}
+
+impl Routes {
+    /// The connected owners of a key. Their order is fixed, so a retry meets the node that knows its request id.
+    pub(crate) fn owners(&self, key: &Key) -> Vec<&Link> {
+        let links = self.owner_ids(key).into_iter().flatten().filter_map(|owner| self.links.get(owner));
+        links.filter(|link| link.pipeline.is_open()).collect()
+    }
+
+    fn owner_ids(&self, key: &Key) -> Option<&[u64]> {
+        let placement = self.keyspaces.get(if key.keyspace.is_empty() { "default" } else { &key.keyspace })?;
+        // The top bits of this hash are the partition. Stored data depends on that, so it never changes.
+        let hash = xxh3_64_with_seed(&key.partition_key, placement.id.into());
+        let partition = ((u128::from(hash) * u128::from(self.ring.partitions)) >> u64::BITS) as u32;
+        let range = self.ring.ranges.get(self.ring.ranges.partition_point(|range| range.last < partition))?;
+        let owners = if range.cut_over && !range.next.is_empty() { &range.next } else { &range.owners };
+        Some(&owners[..placement.copies.min(owners.len())])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::key;
+    use mks_proto::v1::RingRange;
+
+    /// `mks_logic::id` pins the same key to partition 189.
+    #[test]
+    fn a_key_has_the_owners_of_its_partition_and_the_next_ones_after_a_cutover() {
+        let range =
+            |first, last, owner| RingRange { first, last, owners: vec![owner, 8, 9], next: vec![5], cut_over: false };
+        let ranges = vec![range(0, 188, 1), range(189, 189, 2), range(190, 255, 3)];
+        let ring = RingResponse { partitions: 256, ranges, ..RingResponse::default() };
+        let keyspaces = [("default".to_owned(), Placement { id: 7, copies: 2 })].into();
+        let mut routes = Routes { ring, keyspaces, ..Routes::default() };
+        assert_eq!(routes.owner_ids(&key("", "user:42")), Some(&[2, 8][..]));
+        assert_eq!(routes.owner_ids(&key("unknown", "user:42")), None);
+        routes.ring.ranges[1].cut_over = true;
+        assert_eq!(routes.owner_ids(&key("default", "user:42")), Some(&[5][..]));
+    }
+}

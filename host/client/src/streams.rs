@@ -1,0 +1,185 @@
+//! Ranges, scans and watches. A token leads from one part to the next, so another node continues if one fails.
+
+use crate::client::{Client, Retry};
+use crate::connect::{innermost, kv_client};
+use crate::error::{Attempt, Change, Error};
+use bytes::Bytes;
+use mks_proto::v1::kv_client::KvClient;
+use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+use tonic::transport::Channel;
+use tonic::{Response, Status, Streaming};
+
+/// How long a broken stream is opened again, and the pause between two attempts.
+const PATIENCE: Duration = Duration::from_secs(60);
+const AGAIN: Duration = Duration::from_millis(200);
+
+impl Client {
+    /// Reads all pages of a range. The `limit` of the request is that of one page.
+    #[must_use]
+    pub fn pages(&self, request: RangeRequest) -> Pages {
+        Pages { client: self.clone(), request, ended: false }
+    }
+
+    /// Reads a keyspace, or a segment of it.
+    #[must_use]
+    pub fn scan(&self, request: ScanRequest) -> Scan {
+        Scan { stream: Resuming::new(self), request, ended: false }
+    }
+
+    /// Follows changes. The watch begins with the first call of [`Watch::next`], and sees every write that begins
+    /// after a message with `live`.
+    #[must_use]
+    pub fn watch(&self, request: WatchRequest) -> Watch {
+        Watch { stream: Resuming::new(self), request }
+    }
+}
+
+/// The pages of a range.
+#[derive(Debug)]
+pub struct Pages {
+    client: Client,
+    request: RangeRequest,
+    ended: bool,
+}
+
+impl Pages {
+    /// The next page; `None` after the last one.
+    ///
+    /// # Errors
+    /// See [`Client::range`]. Another call asks for the same page again.
+    pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
+        if self.ended {
+            return Ok(None);
+        }
+        let page = self.client.range(self.request.clone()).await?;
+        (self.ended, self.request.next) = (page.next.is_empty(), page.next.clone());
+        Ok(Some(page))
+    }
+}
+
+/// A scan under way.
+#[derive(Debug)]
+pub struct Scan {
+    stream: Resuming<ScanResponse>,
+    request: ScanRequest,
+    ended: bool,
+}
+
+impl Scan {
+    /// The next part; `None`: everything was read, or as much as was asked for.
+    ///
+    /// # Errors
+    /// When a node refuses the scan, or no node can continue it for a minute. [`Self::token`] says where it was.
+    pub async fn next(&mut self) -> Result<Option<ScanResponse>, Error> {
+        if self.ended {
+            return Ok(None);
+        }
+        if let Some(token) = self.stream.client.session_token().await {
+            self.request.options.get_or_insert_default().session = token;
+        }
+        let part = self.stream.next(&self.request, |mut kv, request| async move { kv.scan(request).await }).await?;
+        self.request.next = part.next.clone();
+        self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(part.count));
+        self.ended = part.next.is_empty() || self.request.limit == Some(0);
+        Ok(Some(part))
+    }
+
+    /// Where the scan goes on: for [`ScanRequest::next`] of a later one. Empty at the beginning and at the end.
+    #[must_use]
+    pub const fn token(&self) -> &Bytes {
+        &self.request.next
+    }
+}
+
+/// A watch under way.
+#[derive(Debug)]
+pub struct Watch {
+    stream: Resuming<WatchResponse>,
+    request: WatchRequest,
+}
+
+impl Watch {
+    /// Waits for the next message. No message is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// When a node refuses the watch, or no node can continue it for a minute. Another call tries again.
+    pub async fn next(&mut self) -> Result<WatchResponse, Error> {
+        let message = self.stream.next(&self.request, |mut kv, request| async move { kv.watch(request).await }).await?;
+        if !message.token.is_empty() {
+            self.request.token = message.token.clone();
+        }
+        Ok(message)
+    }
+}
+
+/// A server stream that is opened again when it breaks. Only a message can say that it is complete.
+#[derive(Debug)]
+struct Resuming<T> {
+    client: Client,
+    /// The stream, and the address of its node.
+    open: Option<(Streaming<T>, String)>,
+    has_begun: bool,
+}
+
+impl<T> Resuming<T> {
+    fn new(client: &Client) -> Self {
+        Self { client: client.clone(), open: None, has_begun: false }
+    }
+
+    async fn next<R: Clone, F>(&mut self, request: &R, call: impl Fn(KvClient<Channel>, R) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<Streaming<T>>, Status>>,
+    {
+        let mut failing_since = None;
+        loop {
+            let received = match &mut self.open {
+                Some((stream, address)) => receive(stream).await.map_err(|status| broken(address, status)),
+                None => self.begin(|kv| call(kv, request.clone())).await,
+            };
+            let Err(error) = &received else { return received };
+            self.open = None;
+            let has_time = failing_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE;
+            if !(self.has_begun && has_time && error.is_transient()) {
+                return received;
+            }
+            sleep(AGAIN).await;
+        }
+    }
+
+    /// Opens the stream at the first node that sends a message: a node that is cut off accepts it, and then fails.
+    async fn begin<F>(&mut self, call: impl Fn(KvClient<Channel>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<Streaming<T>>, Status>>,
+    {
+        let attempt = |address: &str, channel| {
+            let (opening, address) = (call(kv_client(channel)), address.to_owned());
+            async move {
+                let mut stream = opening.await?.into_inner();
+                match receive(&mut stream).await {
+                    Ok(first) => Ok(Response::new((first, (stream, address)))),
+                    Err(status) if Error::from(status.clone()).is_transient() => {
+                        Err(Status::unavailable(status.message()))
+                    }
+                    Err(status) => Err(status),
+                }
+            }
+        };
+        let (first, open) = self.client.ask(Retry::Read, (Change::Data, None), &[], attempt).await?;
+        (self.open, self.has_begun) = (Some(open), true);
+        Ok(first)
+    }
+}
+
+async fn receive<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
+    stream.message().await?.ok_or_else(|| Status::unavailable("the stream ended before its last message"))
+}
+
+fn broken(address: &str, status: Status) -> Error {
+    // Nodes give each error a reason. One without it comes from the connection, such as half a message.
+    if mks_proto::detail_of(&status).is_some() {
+        return status.into();
+    }
+    Error::Unreachable(vec![Attempt { address: address.to_owned(), reason: innermost(&status), detail: None }])
+}

@@ -1,0 +1,158 @@
+//! One watch of a client: a poll for each of its partitions, and one token for all their cursors.
+//!
+//! A partition either waits at its owner for a change, or has changes to read. Only a few are read at a time, and only
+//! while the client takes them. So a slow client costs a bounded number of pages.
+
+use crate::cursor;
+use crate::fault::{Fault, Reason};
+use crate::handle::Handle;
+use crate::net::Stopping;
+use crate::stream::{Parts, call_patiently, deliver};
+use crate::token::Seals;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};
+use mks_logic::event::{Answer, Operation, Request};
+use mks_logic::id::PartitionId;
+use mks_logic::page::Listed;
+use mks_logic::watch::{Cursor, Poll, Polled};
+use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+/// Pages that one watch reads at the same time.
+const READS_MAX: usize = 8;
+/// The deadline of a poll. An owner without changes answers after half of it.
+const POLL_MS: u64 = 10_000;
+/// How long a poll is tried again. Then the watch ends, so that its client tries another node.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// A token grows with the number of partitions, so a watch of several sends one only this often.
+const TOKEN_PERIOD: Duration = Duration::from_secs(1);
+
+/// One message for the client: see `WatchResponse` in kv.proto.
+#[derive(Debug)]
+pub struct Notice {
+    /// The partition of the changes.
+    pub partition: PartitionId,
+    /// See [`Polled::changes`].
+    pub changes: Vec<Listed>,
+    /// Turns the causal contexts of the changes into tokens.
+    pub seals: Seals,
+    /// Continues the watch behind this message; empty: the last one stays.
+    pub token: Bytes,
+    /// See [`Polled::reset`].
+    pub reset: bool,
+    /// All cursors are live: see [`Cursor::is_live`].
+    pub live: bool,
+}
+
+/// Starts a watch with these first polls, one for each partition.
+///
+/// # Errors
+/// [`Reason::Busy`] when the node's clients watch too many partitions.
+pub fn start(handle: &Handle, polls: Vec<Poll>, stopping: Stopping) -> Result<Parts<Notice>, Fault> {
+    let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
+        let max = handle.limits.watched_partitions_max;
+        let message = format!(
+            "the clients of this node would watch more than {max} partitions (limits.watched_partitions_max); the \
+             watch was not started. Ask another node, or raise the limit"
+        );
+        Fault::new(Reason::Busy, message)
+    })?;
+    let watch = Watch {
+        handle: handle.clone(),
+        due: (0..polls.len()).collect(),
+        polls,
+        running: FuturesUnordered::new(),
+        reads: 0,
+        live: false,
+        token_at: Instant::now(),
+        _place: place,
+    };
+    Ok(deliver(try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) }), stopping))
+}
+
+/// The position of a poll in [`Watch::polls`], and its answer.
+type Answered = Result<(usize, Polled), Fault>;
+
+struct Watch {
+    handle: Handle,
+    /// The present poll of each partition.
+    polls: Vec<Poll>,
+    /// Polls that have changes to read, and wait for their turn.
+    due: VecDeque<usize>,
+    running: FuturesUnordered<BoxFuture<'static, Answered>>,
+    /// Running polls that read.
+    reads: usize,
+    live: bool,
+    /// When the last token was made.
+    token_at: Instant,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Result<Notice, Fault> {
+        loop {
+            while self.reads < READS_MAX
+                && let Some(at) = self.due.pop_front()
+            {
+                self.reads += 1;
+                self.send(at);
+            }
+            let (at, polled) = self.running.next().await.ok_or_else(Fault::wrong_answer)??;
+            if let Some(notice) = self.answered(at, polled) {
+                return Ok(notice);
+            }
+        }
+    }
+
+    fn request(&self, at: usize) -> Request {
+        Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(Box::new(self.polls[at].clone()))) }
+    }
+
+    fn send(&self, at: usize) {
+        let (handle, request) = (self.handle.clone(), self.request(at));
+        self.running.push(Box::pin(async move {
+            let Answer::Polled(polled) = call_patiently(&handle, &request, PATIENCE).await? else {
+                return Err(Fault::wrong_answer());
+            };
+            if polled.replayed_bytes > 0 {
+                handle.scans.pace().read(polled.replayed_bytes).await;
+            }
+            Ok((at, *polled))
+        }));
+    }
+
+    /// Prepares the next poll of a partition. Returns what the client must hear of the answer.
+    fn answered(&mut self, at: usize, Polled { changes, cursor, reset, more, .. }: Polled) -> Option<Notice> {
+        let poll = &mut self.polls[at];
+        let owner = |cursor: &Cursor| cursor.source.map(|source| source.node);
+        let changed_owner = owner(&poll.cursor).is_some_and(|before| Some(before) != owner(&cursor));
+        self.reads -= usize::from(!poll.waits);
+        (poll.cursor, poll.waits) = (cursor, !more);
+        if poll.waits {
+            self.send(at);
+        } else if poll.cursor.pass.is_some() {
+            // An unfinished pass has a key in the token, so it ends before another one begins.
+            self.due.push_front(at);
+        } else {
+            self.due.push_back(at);
+        }
+        let was_live = self.live;
+        self.live =
+            self.polls[at].cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
+        // After a reset or a change of the owner, an earlier token would lead back to a state that the client has left.
+        let needs_token = reset || changed_owner || self.live != was_live || self.token_at.elapsed() >= TOKEN_PERIOD;
+        if changes.is_empty() && !needs_token {
+            return None;
+        }
+        let mut token = Bytes::new();
+        if needs_token || self.polls.len() == 1 {
+            token = cursor::seal_watch(self.handle.state.load().cluster, &self.polls);
+            self.token_at = Instant::now();
+        }
+        let (partition, seals) = (self.polls[at].span.partition, self.handle.seals(&self.request(at)));
+        Some(Notice { partition, changes, seals, token, reset, live: self.live })
+    }
+}

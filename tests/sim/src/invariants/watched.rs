@@ -1,0 +1,40 @@
+//! While a watcher follows one owner, the timestamps of a key never go back. After the faults every watcher catches up.
+
+use super::{Invariant, Verdict};
+use crate::fault::Fault;
+use crate::site::Site;
+use mks_logic::id::{Incarnation, Key, NodeId};
+use mks_logic::time::Hlc;
+use mks_logic::watch::Polled;
+use std::collections::BTreeMap;
+
+/// The last timestamp by watcher, followed process and key.
+#[derive(Debug, Default)]
+pub(super) struct Watched(BTreeMap<(usize, NodeId, Incarnation, Key), Hlc>);
+
+impl Invariant for Watched {
+    fn name(&self) -> &'static str {
+        "watched"
+    }
+
+    fn polled(&mut self, site: &Site, watcher: usize, polled: &Polled) -> Verdict {
+        // A damaged record may have held the only copy of an unacknowledged write.
+        let is_ordered = site.plan.last_write_wins() && !site.plan.faults.has(Fault::BitFlip);
+        let Some(source) = polled.cursor.source.filter(|_| is_ordered) else { return Ok(()) };
+        for change in &polled.changes {
+            let Some(written) = change.versions.iter().map(|version| version.written).max() else { continue };
+            let before = self.0.insert((watcher, source.node, source.incarnation, change.key.clone()), written);
+            if before > Some(written) {
+                return Err(format!("watcher {watcher} gets {change:?} from {source:?} after {before:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn ended(&mut self, site: &Site) -> Verdict {
+        match site.watchers_behind {
+            0 => Ok(()),
+            behind => Err(format!("{behind} watchers did not catch up")),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Clients with a session token. After each of their requests they also read a key with R = 1 through any node. Those
+//! reads may miss writes of other clients, so they are no part of the history.
+
+use crate::clients::Asked;
+use crate::dice::Dice;
+use crate::log::PARTITION_BITS;
+use crate::mutation::Mutation;
+use crate::plan::{Plan, part};
+use crate::world::World;
+use mks_logic::event::Ticket;
+use mks_logic::id::Key;
+use mks_logic::request::{Answer, Operation, Reply, Request};
+use mks_logic::session::{KEYS_MAX, Session};
+use mks_logic::time::Hlc;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Runs with sessions, percent of those in which the last write wins.
+const SESSIONS_PERCENT: u64 = 25;
+/// The tickets of the additional reads.
+pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
+
+/// The sessions of a run.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    dice: Dice,
+    /// By client; empty in runs without sessions.
+    clients: Vec<SessionClient>,
+    /// In the order of their tickets.
+    reads: Vec<SessionRead>,
+}
+
+/// A token, and beside it a plain model of what it promises.
+#[derive(Clone, Debug, Default)]
+struct SessionClient {
+    token: Session,
+    /// The last keys with the latest timestamp seen, the most recent key first.
+    recent: Vec<(Key, Hlc)>,
+    /// Writes that a quorum of owners has for good.
+    durable: BTreeMap<Key, Hlc>,
+}
+
+/// A read with a session token.
+#[derive(Clone, Debug)]
+pub struct SessionRead {
+    client: usize,
+    /// The key that is read.
+    pub key: Key,
+    /// The timestamp that the session promises.
+    pub promised: Hlc,
+    /// When the read began, every node knew that this timestamp is sealed.
+    pub was_sealed: bool,
+}
+
+impl Sessions {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let mut dice = Dice::new(plan.seed, part::SESSIONS);
+        let count = if plan.last_write_wins() && dice.chance(SESSIONS_PERCENT) { plan.clients } else { 0 };
+        Self { dice, clients: vec![SessionClient::default(); count], reads: Vec::new() }
+    }
+
+    /// The token that a client sends with its requests.
+    pub(crate) fn token(&self, client: usize) -> Option<Box<Session>> {
+        self.clients.get(client).map(|client| Box::new(client.token.clone()))
+    }
+}
+
+impl SessionClient {
+    fn seen(&self, key: &Key) -> Option<Hlc> {
+        self.recent.iter().find(|(recent, _)| recent == key).map(|(_, latest)| *latest)
+    }
+
+    fn note(&mut self, key: &Key, reply: &Reply, plan: &Plan) {
+        let latest = match *reply {
+            Ok(Answer::Written { written, hints, .. }) => {
+                if plan.mutation != Some(Mutation::SessionForgets) {
+                    self.token.wrote(key, written);
+                }
+                if hints == 0 && !plan.loses_power() {
+                    self.durable.insert(key.clone(), written);
+                }
+                written
+            }
+            Ok(Answer::Found { latest, .. }) => {
+                self.token.read(key, latest);
+                latest
+            }
+            _ => return,
+        };
+        let latest = latest.max(self.seen(key).unwrap_or_default());
+        self.recent.retain(|(recent, _)| recent != key);
+        self.recent.insert(0, (key.clone(), latest));
+        self.recent.truncate(KEYS_MAX);
+    }
+}
+
+impl World {
+    /// Notes the reply to a client's request in its session, and starts a read of that session.
+    pub(crate) fn continue_session(&mut self, asked: &Asked, answers: &[(usize, Reply)]) {
+        let (site, Sessions { dice, clients, reads }) = (&self.site, &mut self.sessions);
+        let Some(client) = asked.client.filter(|_| !clients.is_empty()) else { return };
+        let session = &mut clients[client];
+        // Pages add no keys to a token.
+        if !matches!(asked.request.operation, Operation::List(_)) {
+            for (event, reply) in answers {
+                session.note(&site.keys[site.history.events[*event].key], reply, &site.plan);
+            }
+        }
+        let Some(node) = site.any_upgraded(dice) else { return };
+        let any = &site.keys[dice.below(site.keys.len() as u64) as usize];
+        let key = asked.request.operation.key().filter(|_| dice.chance(50)).unwrap_or(any).clone();
+        let promised = session.seen(&key).or_else(|| session.durable.get(&key).copied()).unwrap_or_default();
+        let partition = key.place(PARTITION_BITS).partition;
+        let was_sealed = site.machines.iter().all(|machine| promised <= machine.state.sealed(partition).clock);
+        let mut token = session.token.clone();
+        let is_purged = site.keys.iter().position(|known| *known == key).is_some_and(|at| site.is_purged(at, promised));
+        if is_purged && site.plan.mutation == Some(Mutation::SessionWaitsForPurged) {
+            token.read(&key, Hlc::LAST);
+        }
+        let ticket = Ticket(TICKETS.start + reads.len() as u64);
+        reads.push(SessionRead { client, key: key.clone(), promised, was_sealed });
+        let get = Request::new(Operation::Get { key });
+        self.submit_soon(node, ticket, Request { quorum: Some(1), session: Some(Box::new(token)), ..get });
+    }
+
+    pub(crate) fn session_read(&mut self, ticket: Ticket, reply: &Reply) {
+        let read = self.sessions.reads[(ticket.0 - TICKETS.start) as usize].clone();
+        self.check(|invariant, site| invariant.read_in_session(site, &read, reply));
+        self.sessions.clients[read.client].note(&read.key, reply, &self.site.plan);
+    }
+}
