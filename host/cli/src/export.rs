@@ -6,7 +6,7 @@
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, progress};
-use crate::units;
+use crate::{state_file, units};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -86,7 +86,11 @@ struct Target {
 
 impl Target {
     fn open(args: &ExportArgs) -> Result<Self, Failure> {
-        let by_name = if args.file.extension().is_some_and(|name| name == "csv") { Format::Csv } else { Format::Jsonl };
+        let by_name = if args.file.extension().is_some_and(|name| name.eq_ignore_ascii_case("csv")) {
+            Format::Csv
+        } else {
+            Format::Jsonl
+        };
         let segments = vec![Some(String::new()); args.segments as usize];
         let format = args.format.unwrap_or(by_name);
         let new = Saved { keyspace: args.keyspace.clone(), format, bytes: 0, keys: 0, segments };
@@ -118,6 +122,11 @@ impl Target {
             true => format!("{shown} exists and was not changed. Choose another name, or continue with --resume"),
             false => format!("can't write {shown}"),
         })?;
+        if file.metadata().map_err(anyhow::Error::from)?.len() < saved.bytes {
+            return Err(
+                anyhow::anyhow!("{shown} is shorter than the export left it. Remove it, and export again").into()
+            );
+        }
         file.set_len(saved.bytes).and_then(|()| file.seek(std::io::SeekFrom::End(0))).map_err(anyhow::Error::from)?;
         let handle = file.try_clone().map_err(anyhow::Error::from)?;
         Ok(Self { out: Box::new(BufWriter::with_capacity(1 << 20, file)), file: Some(handle), saved })
@@ -127,11 +136,9 @@ impl Target {
     fn save(&mut self, args: &ExportArgs) -> anyhow::Result<()> {
         self.out.flush()?;
         let Some(file) = &self.file else { return Ok(()) };
+        file.sync_data()?;
         self.saved.bytes = file.metadata()?.len();
-        let (path, text) = (saved_path(&args.file), serde_json::to_vec(&self.saved)?);
-        let new = path.with_extension("resume-new");
-        std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &path))?;
-        Ok(())
+        state_file::replace(&saved_path(&args.file), &serde_json::to_vec(&self.saved)?)
     }
 
     fn write(&mut self, items: &[Item]) -> anyhow::Result<()> {
@@ -167,10 +174,12 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
         target.out.write_all(b"key,sort,value,expires_ms,encoding\n").map_err(anyhow::Error::from)?;
     }
-    let copied = copy(client, args, &mut target).await;
-    let saved = target.save(args);
-    if let Err(failure) = copied {
-        if target.file.is_some() {
+    target.save(args)?;
+    // After a failure the last saved position counts: the file may end within a part.
+    if let Err(failure) = copy(client, args, &mut target).await {
+        if target.file.is_some() && target.saved.keys == 0 {
+            drop([&args.file, &saved_path(&args.file)].map(std::fs::remove_file));
+        } else if target.file.is_some() {
             output.remark(&format!(
                 "{} keys are in {}. Continue with: mks export {} --keyspace {} --resume",
                 target.saved.keys,
@@ -181,7 +190,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
         }
         return Err(failure);
     }
-    saved?;
+    target.save(args)?;
     if target.file.is_none() {
         return Ok(());
     }
