@@ -118,3 +118,18 @@ async fn an_export_imports_into_another_cluster_and_exports_the_same_lines() {
         assert_eq!(sorted(&format!("{keyspace}.jsonl")), sorted("first.jsonl"), "through {name}");
     }
 }
+
+#[test]
+fn an_import_keeps_the_last_line_of_a_key_and_names_the_lines_that_it_leaves_out() {
+    let cluster = Cluster::of(4);
+    let [file, bad] = ["data.csv", "bad.csv"].map(|name| cluster.path(name).to_string_lossy().into_owned());
+    let repeated: Vec<String> = (0..600).map(|number| format!("{number};key {}\n", number % 20)).collect();
+    std::fs::write(&file, format!("value;key\nlong;{}\nno key;\n{}", "k".repeat(5_000), repeated.concat())).unwrap();
+    let imported = mks_at(&cluster.addresses(), &["import", &file, "--skip-bad", &bad]);
+    assert!(imported.status == 1 && imported.text().starts_with("600 written"), "{imported:?}");
+    assert!(imported.stderr.contains("line 2: ") && imported.stderr.contains("line 3: "), "{imported:?}");
+    assert_eq!(std::fs::read_to_string(bad).unwrap(), "value;key\nno key;\n");
+    for number in 0..20 {
+        assert_eq!(mks_at(&cluster.addresses(), &["get", &format!("key {number}")]).text(), (580 + number).to_string());
+    }
+}

@@ -1,6 +1,7 @@
 //! `import`: keys and values from files as people have them: JSON lines, a JSON array, CSV with any usual separator.
 
 mod json;
+mod objects;
 mod send;
 mod sheet;
 mod text;
@@ -84,17 +85,22 @@ struct Entry {
     items: Result<Vec<BatchItem>, String>,
 }
 
-/// Entries one after the other; an error ends the file.
-type Entries = Box<dyn Iterator<Item = anyhow::Result<Entry>>>;
+/// A file whose format is known.
+struct Source {
+    /// The title row of a table, with its line end. The file of bad lines needs it too.
+    title: Vec<u8>,
+    /// An error ends the file.
+    entries: Box<dyn Iterator<Item = anyhow::Result<Entry>>>,
+}
 
 /// Recognises the format.
-fn entries(input: Box<dyn BufRead>, fields: &Fields) -> anyhow::Result<Entries> {
+fn source(input: Box<dyn BufRead>, fields: &Fields) -> anyhow::Result<Source> {
     let mut input = text::plain(input)?;
-    let first = text::first_byte(&mut input)?;
-    Ok(match first {
-        Some(b'[' | b'{') => Box::new(json::Objects::new(input, fields.clone())),
-        _ => Box::new(sheet::Rows::new(input, fields)?),
-    })
+    if matches!(text::first_byte(&mut input)?, Some(b'[' | b'{')) {
+        return Ok(Source { title: Vec::new(), entries: Box::new(objects::Objects::new(input, fields.clone())?) });
+    }
+    let rows = sheet::Rows::new(input, fields)?;
+    Ok(Source { title: rows.title.clone(), entries: Box::new(rows) })
 }
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
@@ -107,6 +113,7 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
             File::open(&args.file).with_context(|| format!("can't read {path}"))?,
         ))
     };
+    let Source { mut title, entries } = source(input, &args.fields)?;
     let mut bad_lines = match &args.skip_bad {
         None => None,
         Some(path) => {
@@ -118,7 +125,7 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     };
     let mut sender = Sender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
     let (mut bad, bar) = (0u64, progress("keys", None));
-    for entry in entries(input, &args.fields)? {
+    for entry in entries {
         let Entry { line, text, items } = match entry {
             Ok(entry) => entry,
             Err(error) => {
@@ -149,7 +156,8 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
         if bad as usize <= SHOWN_MAX && !output.is_json() {
             output.remark(&format!("line {line}: {reason}"));
         }
-        file.write_all(&text).and_then(|()| file.write_all(b"\n")).context("can't write the file of bad lines")?;
+        file.write_all(&[&std::mem::take(&mut title)[..], &text, b"\n"].concat())
+            .context("can't write the file of bad lines")?;
     }
     bar.finish_and_clear();
     sender.finish().await?;
@@ -177,7 +185,8 @@ fn report(args: &ImportArgs, sender: &Sender, bad: u64, output: &Output) -> Resu
         }
         return Ok(());
     }
-    let message = format!("{failed} keys were not written. The import can be repeated: it writes everything again");
+    let message =
+        format!("{failed} keys were not written. Remove the causes, and import their lines or the whole file again");
     Err(Failure::refused(ErrorDetail { reason: "IMPORT_FAILED".into(), message, ..ErrorDetail::default() }))
 }
 

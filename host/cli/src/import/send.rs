@@ -1,12 +1,14 @@
 //! Sends what was read: several requests at a time, each one again until it succeeds or can't.
 
+use super::SHOWN_MAX;
 use crate::failure::Failure;
+use crate::output::remark;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
-use mks_proto::v1::{BatchItem, BatchRequest, WriteOptions};
-use std::future::Future;
-use std::pin::Pin;
+use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, WriteOptions};
+use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
 
@@ -17,8 +19,8 @@ const REQUESTS: usize = 4;
 /// How often a request is sent, and the pause between two tries, which grows.
 const TRIES: u32 = 12;
 const AGAIN: Duration = Duration::from_millis(200);
-/// Refusals that are told one by one.
-const SHOWN_MAX: usize = 20;
+/// A value that expires within this time may have expired by the clock of a node.
+const CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
 /// What became of the items.
 #[derive(Debug, Default)]
@@ -30,17 +32,25 @@ pub(super) struct Tally {
     pub(super) failures: Vec<(u64, String)>,
 }
 
-type Sent = Pin<Box<dyn Future<Output = Result<Vec<(u64, Option<String>)>, Error>>>>;
+/// One version of a key, and the line that has it.
+struct Put {
+    line: u64,
+    item: BatchItem,
+}
 
-/// See the module.
+/// The puts of a request, each with the reason if it failed.
+type Results = Vec<(Put, Option<String>)>;
+
+/// Collects puts into batches.
 pub(super) struct Sender {
     client: Client,
     keyspace: String,
     options: WriteOptions,
-    items: Vec<BatchItem>,
-    lines: Vec<u64>,
+    puts: Vec<Put>,
     bytes: usize,
-    under_way: FuturesUnordered<Sent>,
+    under_way: FuturesUnordered<LocalBoxFuture<'static, Result<Results, Error>>>,
+    /// Keys that are collected or under way, with their lines.
+    unsettled: HashMap<Option<Key>, u64>,
     pub(super) tally: Tally,
 }
 
@@ -50,52 +60,68 @@ impl Sender {
             let message = "--request-id identifies one request, and an import sends several; leave it out";
             return Err(Failure::Usage(message.to_owned()));
         }
-        let (client, keyspace, under_way) = (client.clone(), keyspace.to_owned(), FuturesUnordered::new());
-        let (items, lines, bytes, tally) = (Vec::new(), Vec::new(), 0, Tally::default());
-        Ok(Self { client, keyspace, options, items, lines, bytes, under_way, tally })
+        Ok(Self {
+            client: client.clone(),
+            keyspace: keyspace.to_owned(),
+            options,
+            puts: Vec::new(),
+            bytes: 0,
+            under_way: FuturesUnordered::new(),
+            unsettled: HashMap::new(),
+            tally: Tally::default(),
+        })
     }
 
     /// Takes what one line says, and waits while enough is under way.
     pub(super) async fn add(&mut self, line: u64, items: Vec<BatchItem>) -> Result<(), Failure> {
-        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
         for mut item in items {
-            if item.expires_ms.is_some_and(|at| at > 0 && at <= now_ms) {
+            if expires_within(&item, Duration::ZERO) {
                 self.tally.expired += 1;
                 continue;
             }
             let key = item.key.get_or_insert_default();
             key.keyspace.clone_from(&self.keyspace);
-            self.bytes += key.partition_key.len() + key.sort_key.len() + item.value.as_ref().map_or(0, |v| v.len());
-            self.items.push(item);
-            self.lines.push(line);
+            let bytes = key.partition_key.len() + key.sort_key.len() + item.value.as_ref().map_or(0, |v| v.len());
+            // Concurrent writes have no order, and the later line of a key must win.
+            if self.unsettled.contains_key(&item.key) {
+                self.finish().await?;
+            }
+            self.unsettled.insert(item.key.clone(), line);
+            self.bytes += bytes;
+            self.puts.push(Put { line, item });
         }
-        if self.items.len() >= ITEMS || self.bytes >= BYTES { self.send().await } else { Ok(()) }
+        if self.puts.len() >= ITEMS || self.bytes >= BYTES { self.send().await } else { Ok(()) }
     }
 
     async fn send(&mut self) -> Result<(), Failure> {
-        if self.items.is_empty() {
+        if self.puts.is_empty() {
             return Ok(());
         }
         while self.under_way.len() >= REQUESTS {
             self.settle().await?;
         }
-        let (items, lines) = (std::mem::take(&mut self.items), std::mem::take(&mut self.lines));
         self.bytes = 0;
-        let options = Some(WriteOptions { request_id: request_id(), ..self.options.clone() });
-        self.under_way.push(Box::pin(write(self.client.clone(), BatchRequest { items, options }, lines)));
+        self.under_way.push(Box::pin(write(self.client.clone(), std::mem::take(&mut self.puts), self.options.clone())));
         Ok(())
     }
 
     async fn settle(&mut self) -> Result<(), Failure> {
         let Some(done) = self.under_way.next().await else { return Ok(()) };
-        for (line, failure) in done? {
-            let Some(reason) = failure else {
-                self.tally.written += 1;
-                continue;
-            };
-            self.tally.failed += 1;
-            if self.tally.failures.len() < SHOWN_MAX {
-                self.tally.failures.push((line, reason));
+        if done.is_err() && self.tally.written > 0 {
+            let lines = self.unsettled.values().chain(self.tally.failures.iter().map(|(line, _)| line));
+            remark(&format!("the import has stopped; continue it with --from-line {}", lines.min().unwrap_or(&1)));
+        }
+        for (Put { line, item }, failure) in done? {
+            self.unsettled.remove(&item.key);
+            match failure {
+                None => self.tally.written += 1,
+                Some(_) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
+                Some(reason) => {
+                    self.tally.failed += 1;
+                    self.tally.failures.push((line, reason));
+                    self.tally.failures.sort();
+                    self.tally.failures.truncate(SHOWN_MAX);
+                }
             }
         }
         Ok(())
@@ -111,50 +137,51 @@ impl Sender {
     }
 }
 
-/// Whether the same request may succeed a moment later.
-fn passes(reason: &str) -> bool {
-    matches!(
-        reason,
-        "TIMEOUT"
-            | "QUORUM_LOST"
-            | "BUSY"
-            | "NO_OWNER"
-            | "FORMING"
-            | "NOT_ADMITTED"
-            | "UNDER_WAY"
-            | "CLOCK_OFF"
-            | "OWNER_REFUSED"
-    )
+fn expires_within(item: &BatchItem, time: Duration) -> bool {
+    let then = UNIX_EPOCH.elapsed().unwrap_or_default() + time;
+    item.expires_ms.is_some_and(|at| at > 0 && Duration::from_millis(at) <= then)
 }
 
-/// Writes a batch, under one request id however often it is sent. Returns the lines with what went wrong.
-async fn write(
-    client: Client,
-    mut request: BatchRequest,
-    lines: Vec<u64>,
-) -> Result<Vec<(u64, Option<String>)>, Error> {
-    for tried in 1.. {
-        let last = tried >= TRIES;
-        match client.batch(request.clone()).await {
-            Err(error) if last || matches!(&error, Error::Refused(detail) if !passes(&detail.reason)) => {
-                return Err(error);
-            }
-            Err(_) => {}
-            Ok(response) => {
-                let failed = |result: &Option<ItemResult>| match result {
-                    Some(ItemResult::Written(_)) => None,
-                    Some(ItemResult::Error(detail)) => Some((detail.reason.clone(), detail.message.clone())),
-                    None => Some((String::new(), "the node returned no result for this item".to_owned())),
-                };
-                let results: Vec<_> = response.results.iter().map(|result| failed(&result.result)).collect();
-                if last || !results.iter().flatten().any(|(reason, _)| passes(reason)) {
-                    let results = results.into_iter().map(|failed| failed.map(|(_, message)| message));
-                    return Ok(lines.into_iter().zip(results).collect());
+/// Writes a batch. One item that is too large or has just expired makes a node refuse all; then they go one by one.
+async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<Results, Error> {
+    let blames_item = |error: &Error, puts: &[Put]| match error.reason() {
+        "INVALID" => puts.iter().any(|put| expires_within(&put.item, CLOCK_OFFSET)),
+        reason => reason == "TOO_LARGE",
+    };
+    let failures = match write_batch(&client, &puts, &options).await {
+        Err(error) if blames_item(&error, &puts) => {
+            let mut failures = Vec::new();
+            for one in puts.chunks(1) {
+                match write_batch(&client, one, &options).await {
+                    Err(error) if blames_item(&error, one) => failures.push(Some(error.to_string())),
+                    done => failures.extend(done?),
                 }
             }
+            failures
         }
-        request.options.get_or_insert_default().retried = true;
-        sleep(AGAIN * tried).await;
+        done => done?,
+    };
+    Ok(puts.into_iter().zip(failures).collect())
+}
+
+/// Sends a batch, under one request id however often. Returns for each put why it failed.
+async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> Result<Vec<Option<String>>, Error> {
+    let items = puts.iter().map(|put| put.item.clone()).collect();
+    let request = BatchRequest { items, options: Some(WriteOptions { request_id: request_id(), ..options.clone() }) };
+    let failure = |result: BatchResult| match result.result {
+        Some(ItemResult::Written(_)) => Ok(None),
+        Some(ItemResult::Error(detail)) => match Error::Refused(Box::new(detail)) {
+            error if error.is_transient() => Err(error),
+            error => Ok(Some(error.to_string())),
+        },
+        None => Ok(Some("the node returned no result for this item".to_owned())),
+    };
+    let mut tried = 1;
+    loop {
+        match client.batch(request.clone()).await.and_then(|answer| answer.results.into_iter().map(failure).collect()) {
+            Err(error) if error.is_transient() && tried < TRIES => sleep(AGAIN * tried).await,
+            done => return done,
+        }
+        tried += 1;
     }
-    Ok(Vec::new())
 }

@@ -2,23 +2,29 @@
 
 use super::json::expires_ms;
 use super::{Entry, Fields};
+use crate::json_lines::LINE_BYTES_MAX;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use csv::{ByteRecord, Reader, ReaderBuilder, WriterBuilder};
+use csv::{ByteRecord, Reader, ReaderBuilder};
 use mks_proto::v1::{BatchItem, Key};
-use std::io::{BufRead, Cursor, Read as _};
+use std::collections::VecDeque;
+use std::io::{BufRead, Cursor, Read};
 
 /// What to do about a file in another encoding.
 pub(super) const NOT_UTF_8: &str =
     "is not UTF-8 text. Convert the file first, for example: iconv -f WINDOWS-1252 -t UTF-8 FILE > NEW";
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
+/// The title row is looked for in this number of lines.
+const HEAD_LINES: usize = 10;
 
 /// Which column is what, counted from 0.
 #[derive(Debug, Default)]
 struct Columns {
+    /// Cells of the first row.
+    count: usize,
     key: usize,
     value: Option<usize>,
     sort: Option<usize>,
@@ -28,47 +34,100 @@ struct Columns {
     spaced: bool,
 }
 
-/// See the module.
+/// The rows of a table.
 pub(super) struct Rows {
-    reader: Reader<Box<dyn BufRead>>,
+    /// The title row with its line end; empty if there is none.
+    pub(super) title: Vec<u8>,
+    reader: Reader<Recorded>,
     columns: Columns,
-    separator: u8,
     /// The first row, where it is no title.
-    first: Option<ByteRecord>,
-    /// Lines in front of what the reader sees.
-    offset: u64,
+    first: Option<Row>,
+    /// The line at which the reader is.
+    line: u64,
+}
+
+/// Keeps what the CSV reader takes, so that each row has its own text and its exact line.
+struct Recorded {
+    input: Box<dyn Read>,
+    unused: VecDeque<u8>,
+    has_ended: bool,
+}
+
+impl Read for Recorded {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        if self.unused.len() as u64 > LINE_BYTES_MAX {
+            return Err(std::io::Error::other(format!(
+                "the row is longer than {LINE_BYTES_MAX} bytes; is a quote open?"
+            )));
+        }
+        let count = self.input.read(buffer)?;
+        self.unused.extend(&buffer[..count]);
+        self.has_ended = count == 0;
+        Ok(count)
+    }
+}
+
+struct Row {
+    line: u64,
+    text: Vec<u8>,
+    cells: ByteRecord,
+    /// It reaches the end of the file within quotes.
+    is_open: bool,
 }
 
 impl Rows {
     pub(super) fn new(mut input: Box<dyn BufRead>, fields: &Fields) -> anyhow::Result<Self> {
-        let mut title = Vec::new();
-        input.read_until(b'\n', &mut title).context("can't read the file")?;
-        let mut separator = separator_of(&title);
-        // Spreadsheets write this line for each other.
-        let mut offset = 0;
-        if let Some(said) = title.trim_ascii_end().strip_prefix(b"sep=") {
-            (separator, offset) = (said.first().copied().unwrap_or(separator), 1);
-            title.clear();
+        let mut head = vec![Vec::new(); HEAD_LINES];
+        for line in &mut head {
+            (&mut input).take(LINE_BYTES_MAX).read_until(b'\n', line).context("can't read the file")?;
         }
-        let input: Box<dyn BufRead> = Box::new(std::io::BufReader::new(Cursor::new(title).chain(input)));
-        let mut reader = ReaderBuilder::new().has_headers(false).flexible(true).delimiter(separator).from_reader(input);
-        let mut first = ByteRecord::new();
-        if !reader.read_byte_record(&mut first).context("line 1")? {
-            anyhow::bail!("the file is empty");
-        }
-        let (columns, is_title) = columns_of(&first, fields)?;
-        Ok(Self { reader, columns, separator, first: (!is_title).then_some(first), offset })
+        let (skipped, separator) = table_start(&head, fields);
+        // With a line end behind it, only a row with an open quote reaches the end of the input.
+        let input = Box::new(Cursor::new(head[skipped..].concat()).chain(input).chain(&b"\n"[..]));
+        let input = Recorded { input, unused: VecDeque::new(), has_ended: false };
+        let reader = ReaderBuilder::new().has_headers(false).flexible(true).delimiter(separator).from_reader(input);
+        let mut rows =
+            Self { title: Vec::new(), reader, columns: Columns::default(), first: None, line: 1 + skipped as u64 };
+        let first = rows.row()?.context("the file is empty")?;
+        let (columns, is_title) = columns_of(&first.cells, fields)?;
+        Ok(if is_title {
+            Self { columns, title: [&first.text[..], b"\n"].concat(), ..rows }
+        } else {
+            Self { columns, first: Some(first), ..rows }
+        })
     }
 
-    fn entry(&self, row: &ByteRecord) -> Entry {
-        let line = row.position().map_or(0, csv::Position::line) + self.offset;
-        let mut lines = WriterBuilder::new().delimiter(self.separator).flexible(true).from_writer(Vec::new());
-        let text = lines.write_byte_record(row).ok().and_then(|()| lines.into_inner().ok()).unwrap_or_default();
-        Entry { line, text: text.trim_ascii_end().to_vec(), items: self.item(row).map(|item| vec![item]) }
+    /// The next row that is not blank.
+    fn row(&mut self) -> anyhow::Result<Option<Row>> {
+        let mut cells = ByteRecord::new();
+        let lines = |bytes: &[u8]| bytes.split(|byte| *byte == b'\n').count() as u64 - 1;
+        let is_text = |byte: &u8| !matches!(byte, b'\r' | b'\n');
+        loop {
+            let begin = self.reader.position().byte();
+            if !self.reader.read_byte_record(&mut cells).with_context(|| format!("line {}", self.line))? {
+                return Ok(None);
+            }
+            let length = (self.reader.position().byte() - begin) as usize;
+            let read: Vec<u8> = self.reader.get_mut().unused.drain(..length).collect();
+            let start = read.iter().position(is_text).unwrap_or(0);
+            let end = read.iter().rposition(is_text).map_or(0, |last| last + 1);
+            let line = self.line + lines(&read[..start]);
+            self.line += lines(&read);
+            let is_blank = cells.as_slice().is_empty() || cells.len() == 1 && cells[0].trim_ascii().is_empty();
+            if !is_blank {
+                let (text, is_open) = (read[start..end].to_vec(), self.reader.get_ref().has_ended);
+                return Ok(Some(Row { line, text, cells, is_open }));
+            }
+        }
+    }
+
+    fn entry(&self, Row { line, text, cells, is_open }: Row) -> Entry {
+        let item = if is_open { Err("has a quote that is never closed".to_owned()) } else { self.item(&cells) };
+        Entry { line, text, items: item.map(|item| vec![item]) }
     }
 
     fn item(&self, row: &ByteRecord) -> Result<BatchItem, String> {
-        let Columns { key, value, sort, expires, encoding, spaced } = &self.columns;
+        let Columns { count, key, value, sort, expires, encoding, spaced } = &self.columns;
         let is_base64 = encoding.and_then(|at| row.get(at)).is_some_and(|cell| cell == b"base64");
         let cell = |at: usize| -> Result<Bytes, String> {
             let cell =
@@ -92,6 +151,12 @@ impl Rows {
         }
         let sort_key = sort.map(cell).transpose()?.unwrap_or_default();
         let value = value.map(cell).transpose()?.unwrap_or_default();
+        if row.iter().skip(*count).any(|cell| !cell.trim_ascii().is_empty()) {
+            let cells = row.len();
+            return Err(format!(
+                "has {cells} cells, and the first row has {count}. Put quotes around a cell with a separator"
+            ));
+        }
         let expires = expires.and_then(|at| row.get(at)).filter(|cell| !cell.is_empty());
         let expires_ms = expires.map(|cell| expires_ms(&String::from_utf8_lossy(cell))).transpose()?;
         let key = Some(Key { keyspace: String::new(), partition_key, sort_key });
@@ -103,20 +168,31 @@ impl Iterator for Rows {
     type Item = anyhow::Result<Entry>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(first) = self.first.take() {
-            return Some(Ok(self.entry(&first)));
-        }
-        let mut row = ByteRecord::new();
-        loop {
-            match self.reader.read_byte_record(&mut row) {
-                Ok(false) => return None,
-                Ok(true) if row.iter().all(<[u8]>::is_empty) => {}
-                Ok(true) if row.len() == 1 && row[0].trim_ascii().is_empty() => {}
-                Ok(true) => return Some(Ok(self.entry(&row))),
-                Err(error) => return Some(Err(error.into())),
-            }
-        }
+        let row = self.first.take().map(Ok).or_else(|| self.row().transpose())?;
+        Some(row.map(|row| self.entry(row)))
     }
+}
+
+/// The number of lines above the table, and its separator.
+fn table_start(head: &[Vec<u8>], fields: &Fields) -> (usize, u8) {
+    // Spreadsheets write this line for each other.
+    if let Some([separator, ..]) = head[0].strip_prefix(b"sep=") {
+        return (1, *separator);
+    }
+    let cells = |line: &[u8], separator: u8| -> Vec<String> {
+        let text = |cell: &[u8]| String::from_utf8_lossy(cell).trim().trim_matches('"').to_lowercase();
+        line.split(|byte| *byte == separator).map(text).filter(|cell| !cell.is_empty()).collect()
+    };
+    let key = fields.key.as_deref().unwrap_or("key").to_lowercase();
+    // A heading has one cell. A line with more is data, and is never skipped.
+    let is_title = |at: &usize| {
+        let separator = separator_of(&head[*at]);
+        let is_heading = |line: &Vec<u8>| cells(line, separator).len() <= 1;
+        cells(&head[*at], separator).contains(&key) && head[..*at].iter().all(is_heading)
+    };
+    let first = || head.iter().position(|line| !line.trim_ascii().is_empty());
+    let start = (0..head.len()).find(is_title).filter(|_| key.parse::<usize>().is_err()).or_else(first).unwrap_or(0);
+    (start, separator_of(&head[start]))
 }
 
 /// The separator that the first line has most of, outside of quotes.
@@ -166,5 +242,5 @@ fn columns_of(first: &ByteRecord, fields: &Fields) -> anyhow::Result<(Columns, b
         ),
     };
     let spaced = is_title && first.len() > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
-    Ok((Columns { key, value: Some(value), sort, expires, encoding, spaced }, is_title))
+    Ok((Columns { count: first.len(), key, value: Some(value), sort, expires, encoding, spaced }, is_title))
 }

@@ -5,9 +5,9 @@ use std::io::Cursor;
 
 /// Key, sort key, value and expiry of each put, or the line and the reason.
 fn read_with(bytes: &[u8], fields: &Fields) -> Vec<Result<String, String>> {
-    let input: Box<dyn BufRead> = Box::new(Cursor::new(bytes.to_vec()));
-    let entries = match entries(input, fields) {
-        Ok(entries) => entries,
+    let input: Box<dyn BufRead> = Box::new(BufReader::with_capacity(16, Cursor::new(bytes.to_vec())));
+    let entries = match source(input, fields) {
+        Ok(source) => source.entries,
         Err(error) => return vec![Err(format!("{error:#}"))],
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -19,7 +19,7 @@ fn read_with(bytes: &[u8], fields: &Fields) -> Vec<Result<String, String>> {
     let mut all = Vec::new();
     for entry in entries {
         match entry {
-            Err(error) => all.push(Err(format!("{error:#}"))),
+            Err(error) => return [all, vec![Err(format!("{error:#}"))]].concat(),
             Ok(Entry { line, items: Err(reason), .. }) => all.push(Err(format!("line {line}: {reason}"))),
             Ok(Entry { items: Ok(items), .. }) => all.extend(items.into_iter().map(|item| Ok(shown(item)))),
         }
@@ -128,4 +128,41 @@ fn another_encoding_is_refused_with_the_way_out() {
     let error = read(b"key,value\ngr\xfc\xdfe,1\n").remove(0).unwrap_err();
     assert!(error.starts_with("line 2: ") && error.contains("iconv"), "{error}");
     assert!(read("").remove(0).unwrap_err().contains("empty"));
+}
+
+#[test]
+fn an_array_on_one_line_is_read_as_it_arrives() {
+    let endless = std::io::Read::chain(&br#"[{"key":"a","value":1},"#[..], std::io::repeat(b' '));
+    let mut entries = source(Box::new(BufReader::new(endless)), &Fields::default()).unwrap().entries;
+    assert_eq!(entries.next().unwrap().unwrap().items.unwrap()[0].value.as_deref(), Some(&b"1"[..]));
+}
+
+#[test]
+fn no_part_of_a_file_is_dropped_in_silence() {
+    for (text, cause) in [
+        ("[{\"key\":\"a\",\"value\":1},\n", "line 2: the file ends before its array"),
+        ("[{\"key\":\"a\",\"value\":1}]\n[{\"key\":\"b\",\"value\":2}]", "line 2: text follows"),
+        ("key,value\na,1,\nb,1,5\n", "line 3: has 3 cells"),
+        ("key,value\r\na,1\r\n\r\nb,1,5\r\n", "line 4: has 3 cells"),
+        ("key,value\na,1\nb,\"open\nc,3\n", "line 3: has a quote that is never closed"),
+    ] {
+        let all = read(text);
+        assert!(all[0] == Ok("a/=1".into()) && all[1].as_ref().is_err_and(|error| error.contains(cause)), "{all:?}");
+    }
+}
+
+#[test]
+fn a_chosen_sort_key_must_exist_and_other_fields_have_no_meaning() {
+    let fields = Fields { key: Some("id".into()), sort: Some("day".into()), value: None };
+    let all = read_with(b"{\"id\":1,\"day\":2,\"siblings\":[]}\n{\"id\":1}", &fields);
+    assert_eq!(all[0], Ok(r#"1/2={"id":1,"day":2,"siblings":[]}"#.into()));
+    assert!(all[1].as_ref().unwrap_err().contains("no field \"day\""), "{all:?}");
+}
+
+#[test]
+fn a_heading_and_empty_lines_above_the_title_row_are_no_data() {
+    for above in ["\n\n", "Notes of May\n\n", "Notes;\n;\n", "# exported, by hand\n\n"] {
+        let all = read(format!("{above}key;value\na;1\n;2\n"));
+        assert_eq!(all, [Ok("a/=1".into()), Err("line 5: its key is empty".into())], "{above:?}");
+    }
 }

@@ -1,0 +1,128 @@
+//! Splits a JSON file into its objects: one a line, or over several lines, or in one array. It holds one at a time.
+
+use super::json::items;
+use super::{Entry, Fields};
+use crate::json_lines::LINE_BYTES_MAX;
+use anyhow::{Context as _, bail, ensure};
+use std::io::BufRead;
+
+/// The objects of a file.
+pub(super) struct Objects {
+    input: Box<dyn BufRead>,
+    fields: Fields,
+    line: u64,
+    in_array: bool,
+}
+
+/// Where the reader is within one object.
+#[derive(Default)]
+struct Nesting {
+    depth: u32,
+    quoted: bool,
+    escaped: bool,
+}
+
+impl Nesting {
+    fn step(&mut self, byte: u8) {
+        match byte {
+            // JSON has no line breaks in strings, so a missing quote spoils only its own line.
+            b'\n' => (self.quoted, self.escaped) = (false, false),
+            _ if self.escaped => self.escaped = false,
+            b'\\' if self.quoted => self.escaped = true,
+            b'"' => self.quoted = !self.quoted,
+            b'{' | b'[' if !self.quoted => self.depth += 1,
+            b'}' | b']' if !self.quoted => self.depth = self.depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+}
+
+impl Objects {
+    pub(super) fn new(input: Box<dyn BufRead>, fields: Fields) -> anyhow::Result<Self> {
+        let mut objects = Self { input, fields, line: 1, in_array: false };
+        if objects.skip_space()? == Some(b'[') {
+            objects.in_array = true;
+            objects.consume(b'[');
+        }
+        Ok(objects)
+    }
+
+    fn peek(&mut self) -> anyhow::Result<Option<u8>> {
+        Ok(self.input.fill_buf().with_context(|| format!("can't read line {}", self.line))?.first().copied())
+    }
+
+    fn consume(&mut self, byte: u8) {
+        self.line += u64::from(byte == b'\n');
+        self.input.consume(1);
+    }
+
+    /// Skips white space, and commas between the elements of an array. Returns the next byte.
+    fn skip_space(&mut self) -> anyhow::Result<Option<u8>> {
+        loop {
+            match self.peek()? {
+                Some(byte) if byte.is_ascii_whitespace() || self.in_array && byte == b',' => self.consume(byte),
+                next => return Ok(next),
+            }
+        }
+    }
+
+    fn entry(&mut self) -> anyhow::Result<Option<Entry>> {
+        match self.skip_space()? {
+            None if self.in_array => bail!("line {}: the file ends before its array does; is it complete?", self.line),
+            None => Ok(None),
+            Some(b']') if self.in_array => {
+                self.consume(b']');
+                self.in_array = false;
+                ensure!(self.skip_space()?.is_none(), "line {}: text follows the end of the array", self.line);
+                Ok(None)
+            }
+            Some(_) => {
+                let line = self.line;
+                let text = self.text().with_context(|| format!("line {line}"))?;
+                Ok(Some(Entry { line, items: items(&text, &self.fields), text }))
+            }
+        }
+    }
+
+    /// Reads up to the end of an object, whether it is valid or not.
+    fn text(&mut self) -> anyhow::Result<Vec<u8>> {
+        let (mut text, mut nesting, mut previous) = (Vec::new(), Nesting::default(), 0);
+        loop {
+            let buffer = self.input.fill_buf()?;
+            let ends = |byte: &u8| {
+                let is_outside = nesting.depth == 0 && !nesting.quoted;
+                let ends = match byte {
+                    b',' | b']' => self.in_array && is_outside,
+                    b'\n' => !self.in_array && nesting.depth == 0,
+                    // Inner objects are indented. So this one is the next line's, and the line before was cut short.
+                    b'{' => !self.in_array && previous == b'\n',
+                    _ => false,
+                };
+                nesting.step(*byte);
+                previous = *byte;
+                self.line += u64::from(!ends && *byte == b'\n');
+                ends
+            };
+            let end = buffer.iter().position(ends);
+            let taken = end.unwrap_or(buffer.len());
+            text.extend_from_slice(&buffer[..taken]);
+            self.input.consume(taken);
+            ensure!(
+                (text.len() as u64) < LINE_BYTES_MAX,
+                "this object is longer than {LINE_BYTES_MAX} bytes. If it holds a list of keys, import that list"
+            );
+            if end.is_some() || taken == 0 {
+                text.truncate(text.trim_ascii_end().len());
+                return Ok(text);
+            }
+        }
+    }
+}
+
+impl Iterator for Objects {
+    type Item = anyhow::Result<Entry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.entry().transpose()
+    }
+}
