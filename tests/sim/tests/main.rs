@@ -53,12 +53,19 @@ fn kept_seeds_stay_mended() {
     }
 }
 
-/// Runs `count` seeds from `from` on.
+/// Runs `count` seeds from `from` on, on all cores.
 fn all_hold(from: u64, count: u64) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let share = |first: u64| -> Vec<Report> {
+        (first..from + count).step_by(threads).map(|seed| must_hold(&Plan::draw(seed), &Cuts::default())).collect()
+    };
     let mut total = Report::default();
-    for seed in from..from + count {
-        total.add(&must_hold(&Plan::draw(seed), &Cuts::default()));
-    }
+    std::thread::scope(|scope| {
+        let shares: Vec<_> = (from..).take(threads).map(|first| scope.spawn(move || share(first))).collect();
+        for report in shares.into_iter().flat_map(|share| share.join().expect("a seed failed; see above")) {
+            total.add(&report);
+        }
+    });
     println!("{} seeds from {from}: {} operations, {} good replies", total.runs, total.checked, total.good);
     assert!(total.good > 50 * total.runs, "only {} good replies: too much trouble to see anything", total.good);
 }
