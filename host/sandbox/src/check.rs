@@ -247,6 +247,10 @@ impl mks_laws::Resolver for TestedResolver<'_> {
             return None;
         }
         let (columns, values) = (columns(&[conflict]), contents(conflict));
+        // A node returns such siblings to the reader without a call, so the plugin need not have memory for them.
+        if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
+            return Some(Ok(Answer::KeepAll));
+        }
         let outcome = self.live(life, |instance| self.resolver.by_value_in(instance, &columns, values));
         Some(outcome.map(|outcome| match outcome {
             Outcome::Keep(kept) => Answer::Keep(row(kept)),

@@ -86,6 +86,8 @@ pub struct Resolver {
     moment: Moment,
     deadline: Deadline,
     batch_rows_max: usize,
+    /// See [`Bounds::merge_bytes_max`].
+    pub(crate) merge_bytes_max: usize,
     /// Lock-free, and only ever holds instances whose last call went well. `None` for [`Reuse::Never`].
     warm: Option<ArrayQueue<Instance>>,
     /// Part of a binary, this one or another: it was checked with it, and nobody could take it away.
@@ -116,6 +118,8 @@ impl Instance {
 pub(crate) struct Bounds {
     pub(crate) deadline: Deadline,
     pub(crate) batch_rows_max: usize,
+    /// A node does not ask a resolver about siblings that have more bytes together.
+    pub(crate) merge_bytes_max: usize,
 }
 
 impl std::fmt::Debug for Resolver {
@@ -154,6 +158,7 @@ impl Resolver {
             moment: Moment::AtWrite,
             deadline: bounds.deadline,
             batch_rows_max: bounds.batch_rows_max,
+            merge_bytes_max: bounds.merge_bytes_max,
             warm: (reuse == Reuse::Warm).then(|| ArrayQueue::new(WARM_MAX)),
             builtin: reuse == Reuse::Warm,
             faults: Faults::default(),

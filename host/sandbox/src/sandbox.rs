@@ -53,8 +53,6 @@ pub struct Sandbox {
     engine: SharedEngine,
     loader: Loader,
     bounds: Bounds,
-    /// See [`Sandbox::merge`].
-    merge_bytes_max: usize,
     adapter_deadline: Deadline,
     values_deadline: Deadline,
     resolvers_max: usize,
@@ -85,8 +83,11 @@ impl Sandbox {
     pub fn new(options: SandboxOptions) -> Result<Arc<Self>, SandboxError> {
         let engine = Arc::new(Engine::new(&options)?);
         let (loader, cache_state) = Loader::new(Arc::clone(&engine), &options)?;
-        let bounds =
-            Bounds { deadline: Deadline::new(options.resolver_deadline_ms), batch_rows_max: options.batch_rows_max };
+        let bounds = Bounds {
+            deadline: Deadline::new(options.resolver_deadline_ms),
+            batch_rows_max: options.batch_rows_max,
+            merge_bytes_max: options.instance_bytes_max / MERGE_SHARE,
+        };
         let load = |b: &builtin::Builtin| Resolver::load(&engine, &loader, b.name, b.bytes, bounds, Reuse::Warm);
         let builtin = builtin::RESOLVERS.iter().chain(builtin::MERGERS).map(load).collect::<Result<_, _>>()?;
         let data_type_bounds = data_type::Bounds {
@@ -99,7 +100,6 @@ impl Sandbox {
             engine,
             loader,
             bounds,
-            merge_bytes_max: options.instance_bytes_max / MERGE_SHARE,
             adapter_deadline: Deadline::new(options.adapter_deadline_ms),
             values_deadline: Deadline::new(options.values_deadline_ms),
             resolvers_max: options.resolvers_max,
@@ -376,7 +376,7 @@ impl Sandbox {
     ) -> Result<Merged, ResolveError> {
         let Siblings { key, versions, values } = siblings;
         let values = Values { key: key.clone(), values: values.clone() };
-        let (bytes, max) = (values.bytes(), self.merge_bytes_max);
+        let (bytes, max) = (values.bytes(), self.bounds.merge_bytes_max);
         if bytes > max {
             return Err(ResolveError::Failed(format!(
                 "the siblings have {bytes} bytes, and the limit for a merge is {max}"

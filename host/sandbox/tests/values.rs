@@ -196,6 +196,16 @@ fn a_resolver_that_fails_readers_is_suspended_and_large_siblings_are_no_failure_
     assert_eq!(sandbox.suspended().len(), 1);
 }
 
+#[test]
+fn a_check_does_not_blame_a_resolver_for_siblings_that_no_node_would_give_it() {
+    let (_home, sandbox) = sandbox();
+    let Ok(Plugin::Resolver(cart)) = sandbox.inspect("cart", CART) else { panic!("a resolver") };
+    let more_than_its_memory = [vec![b'x'; 17 << 20]];
+    let options = Options { cases: 5, ..Options::default() };
+    let passed = check::same_answers([&cart, &cart], &more_than_its_memory, &options).expect("it is not asked");
+    assert!(passed.writes > u64::from(passed.cases), "there was a conflict");
+}
+
 /// Checks a resolver by metadata that is written by hand.
 fn broken_law(body: &str) -> Law {
     let (_home, sandbox) = sandbox();
