@@ -13,6 +13,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
+pub mod access;
 mod birth;
 mod change;
 mod copies;
@@ -33,12 +34,13 @@ mod table;
 mod tests;
 mod voters;
 
+use access::{Access, AccessChange, Credential};
 pub use birth::Openings;
 pub use change::{Change, REMOVED_MAX, Removed, Standing, Tables, Wish};
 pub use copies::Copies;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
-pub use level::{ADDRESSES_MOVE_LEVEL, DROP_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
+pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
 pub use parts::{Addresses, Keyspace, Member};
@@ -118,6 +120,8 @@ pub struct State {
     pub level: u32,
     /// Plugins that had the one quarantine that ends by itself, and since which epoch: [`Self::paused`].
     pub pauses: BTreeMap<ResolverHash, Epoch>,
+    /// Users and their rights.
+    pub access: Access,
 }
 
 /// One entry of the epoch log.
@@ -339,6 +343,13 @@ pub enum Entry {
         /// When the quarantine began.
         since: Epoch,
     },
+    /// Users, roles or tokens change. From [`ACCESS_LEVEL`] on.
+    Access {
+        /// It must have the right `users` when the entry is applied.
+        author: Credential,
+        /// What changes.
+        change: Box<AccessChange>,
+    },
 }
 
 /// What an entry did, for whoever proposed it.
@@ -481,6 +492,7 @@ impl State {
             }
             Entry::PausePlugin { plugin, node, reason } => self.pause_plugin(*plugin, *node, reason),
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
+            Entry::Access { author, change } => self.change_access(author, change),
             // Taken apart before, and never one in another.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

@@ -193,6 +193,19 @@ pub enum Answer {
     },
 }
 
+impl Answer {
+    /// The bytes of stored data that a get, a view or a page returns.
+    #[must_use]
+    pub fn read_bytes(&self) -> usize {
+        match self {
+            Self::Found { versions, .. } => versions.iter().map(Version::value_bytes).sum(),
+            Self::Viewed { answer: Some(answer) } => answer.len(),
+            Self::Listed { found, .. } => found.iter().map(Listed::bytes).sum(),
+            _ => 0,
+        }
+    }
+}
+
 impl From<Polled> for Answer {
     fn from(polled: Polled) -> Self {
         Self::Polled(Box::new(polled))

@@ -86,11 +86,13 @@ faults! {
     Restart, "restart";
     /// An operator creates and drops another keyspace.
     Drop, "drop";
+    /// Administrators change users, roles and tokens.
+    Access, "access";
 }
 
 impl Fault {
     /// Classes that came after the first seeds were kept: [`crate::plan`] never draws them among the first ones.
-    pub(crate) const LATER: [Self; 8] = [
+    pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -99,13 +101,14 @@ impl Fault {
         Self::SetBack,
         Self::Restart,
         Self::Drop,
+        Self::Access,
     ];
 
     /// Those that have dice of their own: all else of a seed is as it was before there were any.
     #[must_use]
     pub const fn is_apart(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)
-            || matches!(self, Self::SetBack | Self::Restart | Self::Drop);
+            || matches!(self, Self::SetBack | Self::Restart | Self::Drop | Self::Access);
         is_later || matches!(self, Self::Members | Self::LogStall | Self::Away)
     }
 }

@@ -300,6 +300,7 @@ impl World {
     }
 
     pub(crate) fn learn(&mut self, id: NodeId) {
+        self.learn_rights(id);
         self.check(|invariant, site| invariant.learned(site, id));
         let machine = self.site.machine(id);
         let mut state = Arc::clone(&machine.state);

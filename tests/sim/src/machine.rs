@@ -8,6 +8,7 @@ use crate::rules::Rules;
 use crate::sums::Sums;
 use crate::world::{Event, World};
 use bytes::Bytes;
+use mks_logic::cluster::access::Access;
 use mks_logic::cluster::{LEVEL, State};
 use mks_logic::event::WriteJob;
 use mks_logic::id::{Epoch, Key, NodeId};
@@ -35,6 +36,8 @@ pub struct Machine {
     pub opening: u128,
     /// The highest level that its release supports.
     pub level: u32,
+    /// The users and rights that its process enforces.
+    pub enforced: Access,
     /// Its disk.
     pub disk: Disk,
     /// The sums over its records, as the process holds them.
@@ -91,6 +94,7 @@ impl Machine {
             gone: false,
             opening: u128::from(id.0),
             level: LEVEL,
+            enforced: Access::default(),
             disk: Disk::default(),
             sums: Sums::default(),
             unsure: Vec::new(),

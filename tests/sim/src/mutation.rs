@@ -160,6 +160,10 @@ mutations! {
     SessionForgets, "session-forgets";
     /// A read of a session keeps waiting for a key whose tombstone was purged.
     SessionWaitsForPurged, "session-waits-for-purged";
+    /// A node keeps the grants that a role had when the node first saw it.
+    GrantsCached, "grants-cached";
+    /// The tokens of a removed user stay, and fit the next user of that name.
+    TokenOutlivesUser, "token-outlives-user";
 }
 
 impl Site {

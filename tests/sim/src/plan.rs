@@ -236,6 +236,7 @@ impl Plan {
         .releases()
         .set_back()
         .drops()
+        .access()
         .lists()
         .possible()
         .watchers()

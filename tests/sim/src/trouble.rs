@@ -72,6 +72,13 @@ impl World {
         self.happens(fault, (a, b), lasts, number);
     }
 
+    fn quarantine(&mut self, node: NodeId, lasts: u64, number: u64) {
+        let (plugin, reason) = (self.site.log.code(), "it was told to".into());
+        self.propose(Entry::QuarantinePlugin { plugin, node, reason });
+        self.propose(shadow(number.is_multiple_of(2)));
+        self.schedule(lasts, Event::End(End::Release));
+    }
+
     fn happens(&mut self, fault: Fault, (a, b): (NodeId, NodeId), lasts: u64, number: u64) {
         let now_us = self.site.now_us;
         match fault {
@@ -134,15 +141,11 @@ impl World {
             Fault::Upgrade => self.propose(self.site.log.upgrade()),
             Fault::Releases => self.upgrade(),
             Fault::LogStall => self.site.log.stalled_until = now_us + lasts,
-            Fault::Quarantine => {
-                let (plugin, reason) = (self.site.log.code(), "it was told to".into());
-                self.propose(Entry::QuarantinePlugin { plugin, node: a, reason });
-                self.propose(shadow(number.is_multiple_of(2)));
-                self.schedule(lasts, Event::End(End::Release));
-            }
+            Fault::Quarantine => self.quarantine(a, lasts, number),
             Fault::SetBack => self.set_ahead(a, lasts, number),
             Fault::Restart => self.restart_all(lasts / 2),
             Fault::Drop => self.trial(number),
+            Fault::Access => self.administer(number),
             // Rates: they are there from the beginning.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
         }

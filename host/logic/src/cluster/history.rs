@@ -73,6 +73,7 @@ impl Entry {
                 format!("keyspace {:?} was altered", keyspace.name)
             }
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
+            Self::Access { change, .. } => change.to_string(),
             Self::Advance => "periodic change of the epoch".to_string(),
             Self::Change { wish, .. } => wish.to_string(),
             Self::Left { node } => format!("{node} has left"),
@@ -120,6 +121,12 @@ impl State {
         let after = self.history.partition_point(|event| event.epoch <= until);
         // If the event is forgotten, all that are remembered came later.
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
+    }
+
+    /// The text that the history would have for an entry of an operator.
+    #[must_use]
+    pub fn describe(&self, entry: &Entry) -> Option<String> {
+        entry.tells(self.epoch, self.epoch).or_else(|| self.tells_of_plugin(entry))
     }
 
     /// Notes what an entry did.

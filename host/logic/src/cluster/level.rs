@@ -14,7 +14,11 @@ use alloc::format;
 /// - 0: the first release.
 /// - 1: a state is stored with its level in front; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
 ///   [`QUERIES_LEVEL`].
-pub const LEVEL: u32 = 1;
+/// - 2: [`ACCESS_LEVEL`].
+pub const LEVEL: u32 = 2;
+
+/// From this level on, the cluster can have users, and peers must prove the cluster key by challenge and response.
+pub const ACCESS_LEVEL: u32 = 2;
 
 /// From this level on, a process that opens its data directory gets the addresses that it names, and a member that had
 /// one of them in the log has none until it comes back. The leader makes sure that it is not there any longer.

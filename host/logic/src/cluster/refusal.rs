@@ -107,6 +107,9 @@ pub enum Refusal {
         /// What failed.
         reason: String,
     },
+    /// The author of a change has lost the right to make it.
+    #[error("permission denied: the right `users` was revoked before this change. Nothing was changed")]
+    Forbidden,
 }
 
 impl Refusal {

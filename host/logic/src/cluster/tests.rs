@@ -2,6 +2,7 @@ use super::*;
 use alloc::vec;
 use proptest::prelude::*;
 
+mod access;
 mod change;
 mod copies;
 mod keyspaces;

@@ -27,7 +27,7 @@ const HEDGE_FACTOR: u64 = 10;
 impl Node {
     /// Whether a peer serves pages, watches and session tokens. True as long as it has not said its level.
     pub(super) fn knows_queries(&self, node: NodeId) -> bool {
-        node == self.me || self.peers.get(&node).and_then(|peer| peer.level).is_none_or(|level| level >= QUERIES_LEVEL)
+        node == self.me || self.level_of(node).is_none_or(|level| level >= QUERIES_LEVEL)
     }
 
     /// A client, or the node that it asked, wants a page.

@@ -408,6 +408,12 @@ impl Node {
         })
     }
 
+    /// The highest level that the release of another member supports, once it has said so.
+    #[must_use]
+    pub fn level_of(&self, node: NodeId) -> Option<u32> {
+        self.peers.get(&node)?.level
+    }
+
     /// Members that seem dead now and did not when this was last asked, or the other way round: `true` means alive.
     pub fn take_liveness_changes(&mut self) -> Vec<(NodeId, bool)> {
         self.membership.as_mut().map(Membership::take_changes).unwrap_or_default()

@@ -463,6 +463,7 @@ impl From<Refusal> for Fault {
             Refusal::PluginUsed { .. } => Reason::PluginUsed,
             Refusal::PluginNotArmed { .. } => Reason::NotArmed,
             Refusal::PluginQuarantined { .. } => Reason::Quarantined,
+            Refusal::Forbidden => Reason::Invalid,
         };
         Self::new(reason, refusal.to_string())
     }

@@ -21,6 +21,7 @@ mod outlines;
 mod phantoms;
 mod ranges;
 mod replies;
+mod rights;
 mod scrub;
 mod seals;
 mod sessions;
@@ -150,6 +151,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<phantoms::Phantoms>::default(),
         Box::<ranges::Ranges>::default(),
         Box::<replies::Replies>::default(),
+        Box::<rights::Rights>::default(),
         Box::<scrub::Scrub>::default(),
         Box::<seals::Seals>::default(),
         Box::<sessions::Sessions>::default(),

@@ -27,5 +27,6 @@ pub(crate) const DROPS: u64 = 31;
 pub(crate) const LISTS: u64 = 32;
 pub(crate) const WATCHERS: u64 = 33;
 pub(crate) const SESSIONS: u64 = 34;
+pub(crate) const ACCESS: u64 = 35;
 /// And one part per class of faults from here on.
 pub(crate) const FAULTS: u64 = 100;

@@ -1,0 +1,271 @@
+//! Changes of users, roles and tokens. Each one is a difference, so concurrent changes never undo a revocation.
+
+use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
+use crate::cluster::names::check_name;
+use crate::cluster::{ACCESS_LEVEL, Applied, Refusal, State};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+const USERS_MAX: usize = 1_024;
+const ROLES_MAX: usize = 256;
+const GRANTS_MAX: usize = 64;
+const TOKENS_MAX: usize = 2_048;
+const REVOKED_MAX: usize = 4_096;
+/// Of users, roles and tokens together: a node writes the whole state after each entry.
+const BYTES_MAX: usize = 256 << 10;
+
+/// One change of [`Access`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AccessChange {
+    /// The first change of a cluster that starts with users: adds the user [`ADMIN`], and enforces rights.
+    Initialize,
+    /// Sets the mode.
+    Mode(Mode),
+    /// Adds a user.
+    AddUser(UserChange),
+    /// Changes a user.
+    AlterUser(UserChange),
+    /// Removes a user and its tokens.
+    RemoveUser(String),
+    /// Adds grants to a role, and creates the role if it does not exist.
+    Grant(String, BTreeSet<Grant>),
+    /// Removes grants from a role.
+    Revoke(String, BTreeSet<Grant>),
+    /// Removes a role, also from all users and tokens.
+    RemoveRole(String),
+    /// Adds an API token with this id.
+    AddToken(u64, ApiToken),
+    /// Revokes an API token.
+    RemoveToken(u64),
+    /// Revokes all certificates of the public key with this id.
+    RevokeKey(u128),
+    /// Undoes [`Self::RevokeKey`].
+    RestoreKey(u128),
+}
+
+/// Settings of a user. Those that are `None` stay as they are.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct UserChange {
+    /// The name of the user.
+    pub name: String,
+    /// The hash of a new password; `Some(None)` removes the password. Both end all logins.
+    pub password: Option<Option<String>>,
+    /// Roles that the user gets.
+    pub add_roles: BTreeSet<String>,
+    /// Roles that the user loses.
+    pub remove_roles: BTreeSet<String>,
+    /// Disabling a user also ends all logins.
+    pub disabled: Option<bool>,
+    /// See [`super::RateLimits`].
+    pub operations_per_second: Option<u64>,
+    /// See [`super::RateLimits`].
+    pub bytes_per_second: Option<u64>,
+}
+
+impl State {
+    /// The author's right is checked here, in log order: the node that proposed the change may have been behind.
+    pub(in crate::cluster) fn change_access(
+        &mut self,
+        author: &Credential,
+        change: &AccessChange,
+    ) -> Result<Applied, Refusal> {
+        ensure(self.level >= ACCESS_LEVEL, || "not all members run a release with users; upgrade them".to_string())?;
+        if !self.access.rights(author).is_some_and(|rights| rights.allows(Right::Users, "")) {
+            return Err(Refusal::Forbidden);
+        }
+        let mut next = self.access.clone();
+        next.revision += 1;
+        next.apply(change)?;
+        next.check_limits()?;
+        self.access = next;
+        Ok(Applied::Done)
+    }
+}
+
+impl Access {
+    fn apply(&mut self, change: &AccessChange) -> Result<(), Refusal> {
+        match change {
+            AccessChange::Initialize => {
+                ensure(self.revision == 1, || "access control is set up already".to_string())?;
+                let add_roles = [ADMIN.to_string()].into();
+                self.add_user(&UserChange { name: ADMIN.to_string(), add_roles, ..UserChange::default() })?;
+                self.mode = Mode::On;
+            }
+            AccessChange::Mode(mode) => self.mode = *mode,
+            AccessChange::AddUser(change) => self.add_user(change)?,
+            AccessChange::AlterUser(change) => self.alter_user(change)?,
+            AccessChange::RemoveUser(name) => {
+                self.users.remove(name).ok_or_else(|| unknown("user", name))?;
+                self.tokens.retain(|_, token| token.user != *name);
+            }
+            AccessChange::Grant(role, grants) => {
+                check_own_role(role)?;
+                self.roles.entry(role.clone()).or_default().extend(grants.iter().cloned());
+            }
+            AccessChange::Revoke(role, grants) => {
+                check_own_role(role)?;
+                let held = self.roles.get_mut(role).ok_or_else(|| unknown("role", role))?;
+                // Revoking `read:a` from a role with `read:*` must not look like a success.
+                remove_all(held, grants, &format!("role {role}"))?;
+            }
+            AccessChange::RemoveRole(role) => {
+                check_own_role(role)?;
+                self.roles.remove(role).ok_or_else(|| unknown("role", role))?;
+                let of_tokens = self.tokens.values_mut().filter_map(|token| token.roles.as_mut());
+                for roles in self.users.values_mut().map(|user| &mut user.roles).chain(of_tokens) {
+                    roles.remove(role);
+                }
+            }
+            AccessChange::AddToken(id, token) => {
+                self.users.get(&token.user).ok_or_else(|| unknown("user", &token.user))?;
+                token.roles.iter().try_for_each(|roles| self.check_roles(roles))?;
+                ensure(self.tokens.insert(*id, token.clone()).is_none(), || format!("token {id:016x} exists already"))?;
+            }
+            AccessChange::RemoveToken(id) => {
+                self.tokens.remove(id).ok_or_else(|| unknown("token", &format!("{id:016x}")))?;
+            }
+            AccessChange::RevokeKey(key) => _ = self.revoked.insert(*key),
+            AccessChange::RestoreKey(key) => {
+                ensure(self.revoked.remove(key), || format!("key {key:032x} is not revoked"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_user(&mut self, change: &UserChange) -> Result<(), Refusal> {
+        let name = &change.name;
+        Self::check_user_name(name)?;
+        let before = self.users.insert(name.clone(), User { version: self.revision, ..User::default() });
+        ensure(before.is_none(), || format!("a user named {name:?} exists already; `mks user alter` changes it"))?;
+        self.alter_user(change)
+    }
+
+    /// Checks the name of a new user.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] with the rule for names.
+    pub fn check_user_name(name: &str) -> Result<(), Refusal> {
+        ensure(name != ROOT, || format!("the user {ROOT} is built in; choose another name"))?;
+        check_name("user", name)
+    }
+
+    fn alter_user(&mut self, change: &UserChange) -> Result<(), Refusal> {
+        self.check_roles(&change.add_roles)?;
+        let user = self.users.get_mut(&change.name).ok_or_else(|| unknown("user", &change.name))?;
+        user.roles.extend(change.add_roles.iter().cloned());
+        remove_all(&mut user.roles, &change.remove_roles, &format!("user {}", change.name))?;
+        if let Some(password) = &change.password {
+            user.password.clone_from(password);
+        }
+        if change.password.is_some() || change.disabled == Some(true) {
+            user.version = self.revision;
+        }
+        user.disabled = change.disabled.unwrap_or(user.disabled);
+        let limits = &mut user.limits;
+        limits.operations_per_second = change.operations_per_second.unwrap_or(limits.operations_per_second);
+        limits.bytes_per_second = change.bytes_per_second.unwrap_or(limits.bytes_per_second);
+        Ok(())
+    }
+
+    fn check_roles(&self, roles: &BTreeSet<String>) -> Result<(), Refusal> {
+        let missing = roles.iter().find(|role| *role != ADMIN && !self.roles.contains_key(*role));
+        missing.map_or(Ok(()), |role| Err(unknown("role", role)))
+    }
+
+    fn check_limits(&self) -> Result<(), Refusal> {
+        let counts = [
+            ("users", self.users.len(), USERS_MAX),
+            ("roles", self.roles.len(), ROLES_MAX),
+            ("grants in a role", self.roles.values().map(BTreeSet::len).max().unwrap_or(0), GRANTS_MAX),
+            ("tokens, expired ones included", self.tokens.len(), TOKENS_MAX),
+            ("revoked keys", self.revoked.len(), REVOKED_MAX),
+            ("bytes of users, roles and tokens", self.bytes(), BYTES_MAX),
+        ];
+        counts.into_iter().try_for_each(|(what, count, max)| {
+            ensure(count <= max, || format!("a cluster has at most {max} {what}. Nothing was changed; remove some"))
+        })
+    }
+
+    /// About the stored size.
+    fn bytes(&self) -> usize {
+        let names = |names: &BTreeSet<String>| names.iter().map(|name| name.len() + 1).sum::<usize>();
+        let password = |user: &User| user.password.as_ref().map_or(0, String::len);
+        let users = self.users.iter().map(|(name, user)| 16 + name.len() + password(user) + names(&user.roles));
+        let grants = self.roles.values().flatten().map(|grant| 2 + grant.pattern.len());
+        let tokens = self.tokens.values().map(|token| 52 + token.user.len() + token.roles.as_ref().map_or(0, names));
+        users.chain(self.roles.keys().map(String::len)).chain(grants).chain(tokens).sum()
+    }
+}
+
+fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<(), Refusal> {
+    if holds { Ok(()) } else { Err(Refusal::Invalid(message())) }
+}
+
+fn unknown(what: &str, name: &str) -> Refusal {
+    Refusal::Invalid(format!("there is no {what} {name:?}; `mks {what} list` shows those that exist"))
+}
+
+fn check_own_role(role: &str) -> Result<(), Refusal> {
+    ensure(role != ADMIN, || format!("the role {ADMIN} is built in, and can't be changed"))?;
+    check_name("role", role)
+}
+
+fn remove_all<T: Ord + fmt::Display>(held: &mut BTreeSet<T>, gone: &BTreeSet<T>, holder: &str) -> Result<(), Refusal> {
+    if let Some(missing) = gone.difference(held).next() {
+        let held = listed(held);
+        return Err(Refusal::Invalid(format!(
+            "{holder} does not have {missing}; it has [{held}]. Nothing was changed"
+        )));
+    }
+    held.retain(|item| !gone.contains(item));
+    Ok(())
+}
+
+fn listed<T: fmt::Display>(items: &BTreeSet<T>) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// The text for the history and the audit log. It has no hashes.
+impl fmt::Display for AccessChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Initialize => write!(f, "access control was turned on, with the user {ADMIN}"),
+            Self::Mode(Mode::Off) => write!(f, "access control was turned off"),
+            Self::Mode(Mode::Trial) => write!(f, "access control was set to trial mode"),
+            Self::Mode(Mode::On) => write!(f, "access control was turned on"),
+            Self::AddUser(change) => write!(f, "user {} was added{change}", change.name),
+            Self::AlterUser(change) => write!(f, "user {} was altered{change}", change.name),
+            Self::RemoveUser(name) => write!(f, "user {name} was removed"),
+            Self::Grant(role, grants) => write!(f, "role {role} was granted {}", listed(grants)),
+            Self::Revoke(role, grants) => write!(f, "role {role} lost {}", listed(grants)),
+            Self::RemoveRole(role) => write!(f, "role {role} was removed"),
+            Self::AddToken(id, token) => write!(f, "token {id:016x} was created for user {}", token.user),
+            Self::RemoveToken(id) => write!(f, "token {id:016x} was revoked"),
+            Self::RevokeKey(key) => write!(f, "the certificates of key {key:032x} were revoked"),
+            Self::RestoreKey(key) => write!(f, "the certificates of key {key:032x} are valid again"),
+        }
+    }
+}
+
+impl fmt::Display for UserChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let roles = |verb, roles: &BTreeSet<String>| (!roles.is_empty()).then(|| format!("{verb} {}", listed(roles)));
+        let limit = |unit, rate| match rate {
+            0 => format!("no limit on {unit}"),
+            rate => format!("at most {rate} {unit} per second"),
+        };
+        let parts = [
+            self.password.as_ref().map(|hash| if hash.is_some() { "new password" } else { "no password" }.to_string()),
+            roles("gets role", &self.add_roles),
+            roles("loses role", &self.remove_roles),
+            self.disabled.map(|disabled| if disabled { "disabled" } else { "enabled" }.to_string()),
+            self.operations_per_second.map(|rate| limit("operations", rate)),
+            self.bytes_per_second.map(|rate| limit("bytes", rate)),
+        ];
+        parts.iter().flatten().try_for_each(|part| write!(f, "; {part}"))
+    }
+}

@@ -1,0 +1,115 @@
+//! Rights, and grants as operators write them: `read:orders`, `write:shop-*`, `observe`.
+
+use crate::cluster::names::check_name;
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::fmt;
+use core::str::FromStr;
+use serde::{Deserialize, Serialize};
+
+/// A kind of permission. The first three apply to keyspaces, the others to the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Right {
+    /// Get, view, range, scan and watch.
+    Read,
+    /// Put, delete and apply.
+    Write,
+    /// Create, alter and drop the keyspace.
+    Admin,
+    /// See status, history and metrics.
+    Observe,
+    /// Change members, repair and scrub. Includes `Observe`.
+    Operate,
+    /// Install, alter and remove plugins. Includes `Observe`.
+    Plugins,
+    /// Read all keyspaces.
+    Backup,
+    /// Change users, roles, tokens and the mode, and revoke certificates.
+    Users,
+}
+
+impl Right {
+    /// All rights.
+    pub const ALL: [Self; 8] =
+        [Self::Read, Self::Write, Self::Admin, Self::Observe, Self::Operate, Self::Plugins, Self::Backup, Self::Users];
+
+    /// Its name in a grant.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+            Self::Observe => "observe",
+            Self::Operate => "operate",
+            Self::Plugins => "plugins",
+            Self::Backup => "backup",
+            Self::Users => "users",
+        }
+    }
+
+    /// Whether a grant of it names keyspaces.
+    #[must_use]
+    pub const fn is_on_keyspaces(self) -> bool {
+        matches!(self, Self::Read | Self::Write | Self::Admin)
+    }
+}
+
+/// A right, and where it applies.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Grant {
+    pub(super) right: Right,
+    /// See [`matches_pattern`]. Rights on the cluster have `*`.
+    pub(super) pattern: String,
+}
+
+/// Whether a keyspace fits a pattern: its name, or a prefix of its name followed by `*`.
+#[must_use]
+pub fn matches_pattern(pattern: &str, keyspace: &str) -> bool {
+    pattern.strip_suffix('*').map_or_else(|| pattern == keyspace, |prefix| keyspace.starts_with(prefix))
+}
+
+impl Grant {
+    pub(super) fn everywhere(right: Right) -> Self {
+        Self { right, pattern: "*".to_string() }
+    }
+
+    pub(super) fn covers(&self, right: Right, keyspace: &str) -> bool {
+        match (self.right, right) {
+            (Right::Operate | Right::Plugins, Right::Observe) | (Right::Backup, Right::Read) => true,
+            (granted, needed) => granted == needed && matches_pattern(&self.pattern, keyspace),
+        }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.right.word())?;
+        if self.right.is_on_keyspaces() { write!(f, ":{}", self.pattern) } else { Ok(()) }
+    }
+}
+
+impl FromStr for Grant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (word, pattern) = text.split_once(':').unwrap_or((text, ""));
+        let (word, pattern) = (word.trim(), pattern.trim());
+        let right = Right::ALL.into_iter().find(|right| right.word().eq_ignore_ascii_case(word)).ok_or_else(|| {
+            format!(
+                "{text:?} is not a grant. Use read:KEYSPACE, write:KEYSPACE, admin:KEYSPACE, observe, operate, \
+                 plugins, backup or users"
+            )
+        })?;
+        match (right.is_on_keyspaces(), pattern) {
+            (false, "") | (_, "*") => Ok(Self::everywhere(right)),
+            (false, _) => Err(format!("{word} applies to the whole cluster; leave out :{pattern}")),
+            (true, "") => Err(format!("{word} needs a keyspace, as in {word}:orders, {word}:shop-* or {word}:*")),
+            (true, _) => {
+                check_name("keyspace", pattern.strip_suffix('*').unwrap_or(pattern))
+                    .map_err(|refusal| format!("{refusal}. A grant may end with one '*'"))?;
+                Ok(Self { right, pattern: pattern.to_string() })
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Users, roles and tokens. The simulator compares random orders of their changes with a model.
+
+use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, Right, UserChange};
+use crate::cluster::{ACCESS_LEVEL, Entry, Refusal, State};
+use std::collections::BTreeSet;
+
+fn set<T: Ord + core::str::FromStr<Err: core::fmt::Debug>>(words: &str) -> BTreeSet<T> {
+    words.split_whitespace().map(|word| word.parse().unwrap()).collect()
+}
+
+fn user(name: &str, roles: &str) -> UserChange {
+    UserChange { name: name.into(), add_roles: set(roles), ..UserChange::default() }
+}
+
+fn change(state: &mut State, change: Change) -> Result<(), Refusal> {
+    state.apply(&Entry::Access { author: Credential::Root, change: Box::new(change) }).map(drop)
+}
+
+/// A cluster in which `ada` has a role `own` with these grants.
+fn granting(grants: &str) -> State {
+    let mut state = State { cluster: 1, level: ACCESS_LEVEL, ..State::default() };
+    change(&mut state, Change::Grant("own".into(), set(grants))).unwrap();
+    change(&mut state, Change::AddUser(user("ada", "own"))).unwrap();
+    state
+}
+
+fn ada() -> Credential {
+    Credential::Certificate { user: "ada".into(), key: 7 }
+}
+
+#[test]
+fn a_grant_covers_its_keyspace_or_its_prefix_and_no_other_right() {
+    let state = granting("read:orders write:shop-* operate");
+    let allows = |right, keyspace| state.access.rights(&ada()).unwrap().allows(right, keyspace);
+    assert!(allows(Right::Read, "orders") && allows(Right::Write, "shop-eu") && allows(Right::Observe, ""));
+    assert!(!allows(Right::Read, "orders2") && !allows(Right::Read, "*") && !allows(Right::Write, "shop"));
+    assert!(!allows(Right::Read, "shop-eu") && !allows(Right::Admin, "orders") && !allows(Right::Users, ""));
+}
+
+#[test]
+fn a_token_has_the_intersection_of_its_roles_and_those_of_its_user() {
+    let mut state = granting("read:shop-* write:shop-eu observe");
+    change(&mut state, Change::Grant("job".into(), set("read:shop-eu write:* users"))).unwrap();
+    let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: Some(set("job")), expires_ms: 1 };
+    change(&mut state, Change::AddToken(1, token)).unwrap();
+    let grants = |state: &State| state.access.rights(&Credential::Token(1)).unwrap().grants();
+    assert_eq!(grants(&state), set("read:shop-eu write:shop-eu"));
+    change(&mut state, Change::RemoveRole("job".into())).unwrap();
+    assert_eq!(grants(&state), set(""), "without its last role it does not fall back to those of its user");
+}
+
+#[test]
+fn a_refused_change_names_its_cause_and_changes_nothing() {
+    let before = granting("read:*");
+    let many: String = (0..64).map(|i| format!("write:k{i} ")).collect();
+    for (refused, cause) in [
+        (Change::Initialize, "set up already"),
+        (Change::AddUser(user("ada", "")), "exists already"),
+        (Change::AddUser(user("root", "")), "built in"),
+        (Change::AddUser(user("Ada L", "")), "can't be named"),
+        (Change::AddUser(user("bob", "missing")), "no role \"missing\""),
+        (Change::Revoke("own".into(), set("read:orders")), "it has [read:*]"),
+        (Change::Grant("admin".into(), set("observe")), "built in"),
+        (Change::Grant("own".into(), set(&many)), "at most 64 grants"),
+    ] {
+        let mut state = before.clone();
+        let message = change(&mut state, refused).unwrap_err().to_string();
+        assert!(message.contains(cause), "{message}");
+        assert_eq!(state, before);
+    }
+    let mut old = State { cluster: 1, level: ACCESS_LEVEL - 1, ..State::default() };
+    assert!(change(&mut old, Change::Initialize).is_err());
+}
+
+#[test]
+fn grants_are_read_as_people_type_them() {
+    assert_eq!(" Read: orders ".parse::<Grant>().unwrap().to_string(), "read:orders");
+    for (text, hint) in
+        [("read", "needs a keyspace"), ("observe:a", "whole cluster"), ("read:*a", "one '*'"), ("rw:a", "not a grant")]
+    {
+        assert!(text.parse::<Grant>().unwrap_err().contains(hint), "{text}");
+    }
+}
+
+/// Nodes store these bytes: later releases must read them.
+#[test]
+fn the_stored_forms_of_level_2_stay_the_same() {
+    let mut state = granting("read:a*");
+    let token = ApiToken { user: "ada".into(), hash: [b'#'; 32], roles: Some(set("own")), expires_ms: 9 };
+    let password = Some(Some("$h".into()));
+    let changes = [
+        Change::AlterUser(UserChange { password, bytes_per_second: Some(5), ..user("ada", "") }),
+        Change::AddToken(6, token),
+        Change::RevokeKey(7),
+    ];
+    for next in changes.clone() {
+        change(&mut state, next).unwrap();
+    }
+    let token = [&b"\x06\x03ada"[..], &[b'#'; 32], b"\x01\x01\x03own\x09"].concat();
+    let (users, roles) = (b"\x01\x03ada\x03\x01\x02$h\x01\x03own\0\0\x05", b"\x01\x03own\x01\0\x02a*");
+    let stored = [&b"\0\x05"[..], users, roles, b"\x01", &token, b"\x01\x07"].concat();
+    assert_eq!(postcard::to_allocvec(&state.access).unwrap(), stored);
+    let stored = [&b"\x03\x03ada\x01\x01\x02$h\0\0\0\0\x01\x05\x08"[..], &token, b"\x0a\x07"].concat();
+    assert_eq!(postcard::to_allocvec(&changes).unwrap(), stored);
+    let entry = Entry::Access { author: ada(), change: Box::new(Change::Initialize) };
+    assert_eq!(postcard::to_allocvec(&entry).unwrap(), b"\x1b\x01\x03ada\x07\0");
+}

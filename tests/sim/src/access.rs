@@ -1,0 +1,85 @@
+//! Administrators who change users, roles and tokens at the same time. Their entries overtake each other on the way to
+//! the epoch log, and reach each node after any delay.
+
+use crate::dice::Dice;
+use crate::fault::Fault;
+use crate::mutation::Mutation;
+use crate::plan::{Plan, part};
+use crate::world::World;
+use mks_logic::cluster::Entry;
+use mks_logic::cluster::access::{AccessChange, ApiToken, Credential, Grant, UserChange};
+use mks_logic::id::NodeId;
+
+/// Runs with such administrators, percent.
+const ACCESS_PERCENT: u64 = 8;
+/// Changes that are proposed at the same moment.
+const CHANGES: usize = 8;
+/// Few names, so that they are removed and used again.
+pub(crate) const USERS: [&str; 2] = ["first", "second"];
+const ROLES: [&str; 2] = ["one", "other"];
+const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
+/// Ids of tokens and of public keys are below this.
+pub(crate) const IDS: u64 = 2;
+
+impl Plan {
+    /// Adds the administrators to some seeds.
+    pub(crate) fn access(mut self) -> Self {
+        if Dice::new(self.seed, part::ACCESS).chance(ACCESS_PERCENT) {
+            self.faults = self.faults.with(Fault::Access);
+        }
+        self
+    }
+}
+
+fn draw_change(dice: &mut Dice) -> AccessChange {
+    let (name, role, id) = (dice.pick(&USERS).to_owned(), dice.pick(&ROLES).to_owned(), dice.below(IDS));
+    let grants = [dice.pick(&GRANTS).parse::<Grant>().expect("the grants are well-formed")].into();
+    let user = UserChange { name: name.clone(), ..UserChange::default() };
+    match dice.below(21) {
+        0..3 => AccessChange::AddUser(user),
+        3..6 => AccessChange::AlterUser(UserChange { add_roles: [role].into(), ..user }),
+        6 => AccessChange::AlterUser(UserChange { remove_roles: [role].into(), ..user }),
+        7 => AccessChange::AlterUser(UserChange { disabled: Some(dice.chance(40)), ..user }),
+        8 => AccessChange::AlterUser(UserChange { password: Some(None), ..user }),
+        9 => AccessChange::RemoveUser(name),
+        10..14 => AccessChange::Grant(role, grants),
+        14 => AccessChange::Revoke(role, grants),
+        15 => AccessChange::RemoveRole(role),
+        16..18 => {
+            let roles = dice.chance(50).then(|| [role].into());
+            AccessChange::AddToken(id, ApiToken { user: name, hash: [0; 32], roles, expires_ms: 0 })
+        }
+        18 => AccessChange::RemoveToken(id),
+        19 => AccessChange::RevokeKey(id.into()),
+        _ => AccessChange::RestoreKey(id.into()),
+    }
+}
+
+impl World {
+    /// Proposes some changes. Their authors may lack the right to make them.
+    pub(crate) fn administer(&mut self, number: u64) {
+        let mut dice = Dice::new(number, part::ACCESS);
+        for _ in 0..CHANGES {
+            let user = Credential::Certificate { user: dice.pick(&USERS).into(), key: dice.below(IDS).into() };
+            let author = if dice.chance(80) { Credential::Root } else { user };
+            self.propose(Entry::Access { author, change: Box::new(draw_change(&mut dice)) });
+        }
+    }
+
+    /// A node takes the rights that it enforces from its latest state.
+    pub(crate) fn learn_rights(&mut self, id: NodeId) {
+        let mutation = self.site.plan.mutation;
+        let machine = self.machine(id);
+        let before = std::mem::replace(&mut machine.enforced, machine.state.access.clone());
+        match mutation {
+            Some(Mutation::GrantsCached) => machine.enforced.roles.extend(before.roles),
+            Some(Mutation::TokenOutlivesUser) => {
+                let is_orphan = |(_, token): &(u64, ApiToken)| {
+                    !before.users.contains_key(&token.user) || !machine.state.access.users.contains_key(&token.user)
+                };
+                machine.enforced.tokens.extend(before.tokens.into_iter().filter(is_orphan));
+            }
+            _ => {}
+        }
+    }
+}
