@@ -12,9 +12,11 @@ pub mod v1 {
 pub mod address;
 mod codec;
 pub mod context_text;
+mod moment;
 mod status;
 
 pub use codec::ITEMS_MAX;
+pub use moment::moment;
 pub use status::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX, detail_of, status_of};
 
 /// The compiled form of `kv.proto` and `admin.proto`, for server reflection.

@@ -14,11 +14,12 @@ mod words;
 /// Longest source file; beyond it there are two ideas in it.
 const FILE_LINES_MAX: usize = 600;
 /// Rooms and ours that each may depend on, as the map says.
-const EDGES: [(&str, &[&str]); 10] = [
+const EDGES: [(&str, &[&str]); 11] = [
     ("host/logic", &[]),
     ("host/store", &["mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
     ("proto", &[]),
+    ("host/tls", &["mks-proto"]),
     ("host/node", &["mks-logic", "mks-store", "mks-sandbox", "mks-proto"]),
     ("host/client", &["mks-proto"]),
     ("host/bench", &["mks-client", "mks-logic", "mks-proto"]),

@@ -1,0 +1,27 @@
+//! TLS for nodes and clients (rustls), and a private certificate authority (rcgen).
+//!
+//! A certificate names its holder in a URI of its subject alternative names (SAN): `mks:node:3` or `mks:user:alice`.
+//!
+//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+
+mod error;
+
+mod certificate;
+
+mod pem;
+
+mod authority;
+
+mod stream;
+
+mod client;
+
+mod node;
+
+pub use authority::{Authority, Issued, Validity};
+pub use certificate::{Certificate, KeyId, Name};
+pub use client::ClientTls;
+pub use error::{Error, is_unspoken};
+pub use node::{NodeTls, Port};
+pub use pem::{Identity, read_certificates};
+pub use stream::Stream;

@@ -1,0 +1,122 @@
+//! Certificates and private keys in PEM files.
+
+use crate::certificate::Certificate;
+use crate::error::Error;
+use rustls::RootCertStore;
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A bundle of all public CAs has about 220 KiB.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Of the cipher suites, the one that costs least CPU comes first.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc takes minutes longer to build")]
+    let mut provider = ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| *suite != TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+/// The text of a file, without the byte order marks and indentation that editors and YAML add.
+fn read(path: &Path) -> Result<String, Error> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    read.map_err(|error| Error::file(path, format!("can't be read: {error}")))?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+/// The certificates of a file, at least one.
+pub(crate) fn read_chain(path: &Path) -> Result<Vec<(CertificateDer<'static>, Certificate)>, Error> {
+    let parse = |der: CertificateDer<'static>| Certificate::parse(&der).map(|certificate| (der, certificate));
+    let text = read(path)?;
+    let chain: Option<Vec<_>> = CertificateDer::pem_slice_iter(text.as_bytes()).map(|der| parse(der.ok()?)).collect();
+    match chain {
+        None => Err(Error::file(path, "has a certificate that is damaged or cut off; copy the file again")),
+        Some(chain) if chain.is_empty() => {
+            Err(Error::file(path, "has no certificate. It must be UTF-8 text in PEM form: -----BEGIN CERTIFICATE-----"))
+        }
+        Some(chain) => Ok(chain),
+    }
+}
+
+/// The certificates of a PEM file, at least one.
+///
+/// # Errors
+/// When the file can't be read, or has none.
+pub fn read_certificates(path: &Path) -> Result<Vec<Certificate>, Error> {
+    Ok(read_chain(path)?.into_iter().map(|(_, certificate)| certificate).collect())
+}
+
+pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    let key = PrivateKeyDer::from_pem_slice(read(path)?.as_bytes()).map_err(|_| {
+        Error::file(path, "has no private key. It must be in PEM form and not encrypted: -----BEGIN PRIVATE KEY-----")
+    })?;
+    let mode = path.metadata().map_or(0, |found| found.permissions().mode() & 0o777);
+    // The group may read: Kubernetes mounts secrets that way.
+    if mode & 0o037 != 0 {
+        let problem =
+            format!("is a key that other users can read (mode {mode:03o}); run: chmod 600 {}", path.display());
+        return Err(Error::file(path, problem));
+    }
+    Ok(key)
+}
+
+/// Certificate authorities that are valid now.
+pub(crate) struct Roots {
+    pub(crate) store: Arc<RootCertStore>,
+    /// When the first of them expires, Unix seconds.
+    pub(crate) not_after_s: u64,
+}
+
+impl Roots {
+    /// rustls ignores the dates of a CA and other libraries do not. So this leaves out those that are not valid now.
+    pub(crate) fn read(path: &Path) -> Result<Self, Error> {
+        let (mut store, mut not_after_s, mut problem) = (RootCertStore::empty(), u64::MAX, String::new());
+        for (der, certificate) in read_chain(path)? {
+            match certificate.check_time().and_then(|()| store.add(der).map_err(|error| format!("is invalid: {error}")))
+            {
+                Ok(()) => not_after_s = not_after_s.min(certificate.not_after_s),
+                Err(why) => problem = why,
+            }
+        }
+        if store.is_empty() {
+            return Err(Error::file(path, format!("has a CA certificate that {problem}")));
+        }
+        Ok(Self { store: Arc::new(store), not_after_s })
+    }
+}
+
+/// The files with which a node or a user proves its name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The certificate, followed by those of intermediate CAs.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+}
+
+impl Identity {
+    pub(crate) fn read(&self) -> Result<(CertifiedKey, Certificate), Error> {
+        let (chain, mut certificates): (Vec<_>, Vec<_>) = read_chain(&self.cert)?.into_iter().unzip();
+        let certificate = certificates.swap_remove(0);
+        certificate.check_time().map_err(|problem| Error::file(&self.cert, problem))?;
+        match CertifiedKey::from_der(chain, read_key(&self.key)?, &provider()) {
+            Ok(key) => Ok((key, certificate)),
+            Err(rustls::Error::InconsistentKeys(_)) => Err(self.mismatch()),
+            Err(error) => Err(Error::file(&self.cert, format!("can't be used with its private key: {error}"))),
+        }
+    }
+
+    pub(crate) fn mismatch(&self) -> Error {
+        let key = self.key.display();
+        Error::file(&self.cert, format!("does not match the private key {key}. Install both files of one holder"))
+    }
+}

@@ -1,0 +1,114 @@
+//! Real handshakes on loopback, and files as people save them.
+#![allow(clippy::unwrap_used, reason = "a test that fails here shows the error")]
+
+use mks_tls::{Authority, ClientTls, Identity, Issued, Name, NodeTls, Port, Stream, Validity, read_certificates};
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+
+struct Ca {
+    home: TempDir,
+    authority: Authority,
+    file: PathBuf,
+}
+
+fn a_day() -> Validity {
+    Validity::lasting(Duration::from_secs(86_400))
+}
+
+fn save(home: &TempDir, name: &str, issued: &Issued) -> Identity {
+    let [cert, key] = ["crt", "key"].map(|kind| home.path().join(name).with_extension(kind));
+    fs::write(&cert, &issued.cert).unwrap();
+    fs::write(&key, &issued.key).unwrap();
+    fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
+    Identity { cert, key }
+}
+
+impl Ca {
+    fn new() -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let files = save(&home, "ca", &Authority::create(a_day()).unwrap());
+        Self { authority: Authority::open(&files).unwrap(), file: files.cert, home }
+    }
+
+    fn issue(&self, name: &Name, host: &str) -> Identity {
+        save(&self.home, &name.to_string(), &self.authority.issue(name, &[host.into()], a_day()).unwrap())
+    }
+
+    fn node(&self, id: u64, host: &str) -> NodeTls {
+        NodeTls::load(id, &self.issue(&Name::Node(id), host), &self.file).unwrap()
+    }
+}
+
+/// What the server knows of the client, or the error of the side that has refused.
+async fn meet(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> io::Result<Stream>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    match tokio::join!(async { server.accept(port, listener.accept().await.unwrap().0).await }, connect(&address)) {
+        (_, Err(error)) | (Err((error, _)), _) => error.to_string(),
+        (Ok(stream), Ok(_)) => stream.certificate().map_or("anonymous".into(), |certificate| certificate.holder()),
+    }
+}
+
+#[tokio::test]
+async fn nodes_check_the_ca_and_the_id_and_not_the_host() {
+    let ca = Ca::new();
+    let (first, second, foreign) = (ca.node(1, "moved.test"), ca.node(2, "moved.test"), Ca::new().node(2, "127.0.0.1"));
+    let call = async |server, expected| meet(server, Port::Peer, async |to| first.connect(to, expected).await).await;
+    assert_eq!([call(&second, Some(2)).await, call(&second, None).await], ["node 1"; 2]);
+    assert_eq!(call(&second, Some(3)).await, "it has the certificate of node 2, not that of node 3");
+    assert!(call(&foreign, Some(2)).await.contains("not signed by a trusted CA"));
+}
+
+#[tokio::test]
+async fn clients_check_the_host_and_nodes_check_client_certificates() {
+    let (ca, other, ada) = (Ca::new(), Ca::new(), Name::User("ada".into()));
+    let (node, moved) = (ca.node(1, "127.0.0.1"), ca.node(2, "moved.test"));
+    for (server, port, identity, expected) in [
+        (&node, Port::Client, None, "anonymous"),
+        (&node, Port::Client, Some(ca.issue(&ada, "a.test")), "user ada"),
+        (&node, Port::Client, Some(other.issue(&ada, "a.test")), "not signed by a trusted CA"),
+        (&moved, Port::Client, None, "not valid for the host 127.0.0.1"),
+        (&node, Port::Peer, None, "no certificates"),
+        (&node, Port::Http, None, "the HTTP port"),
+    ] {
+        let client = ClientTls::new(ca.file.clone(), identity).unwrap();
+        let outcome = meet(server, port, async |to| client.connect(to).await).await;
+        assert!(outcome.contains(expected), "{outcome}");
+    }
+}
+
+#[test]
+fn a_ca_renews_only_its_own_certificates() {
+    let ca = Ca::new();
+    let cert = ca.issue(&Name::Node(1), "::1").cert;
+    assert!(Ca::new().authority.renew(&cert, a_day()).is_err());
+    let facts = || read_certificates(&cert).map(|all| (all[0].key, all[0].name.clone(), all[0].hosts.clone())).unwrap();
+    let before = facts();
+    fs::write(&cert, ca.authority.renew(&cert, a_day()).unwrap()).unwrap();
+    assert_eq!(facts(), before);
+}
+
+#[test]
+fn files_load_as_editors_save_them_and_damaged_ones_are_named() {
+    let ca = Ca::new();
+    let files = ca.issue(&Name::Node(1), "a.test");
+    let good = fs::read_to_string(&files.cert).unwrap();
+    let load = |text: &str| {
+        fs::write(&files.cert, text).unwrap();
+        NodeTls::load(1, &files, &ca.file).map(drop).map_err(|error| error.to_string())
+    };
+    assert_eq!(load(&format!("\u{feff}{}", good.replace('\n', " \r\n  "))), Ok(()));
+    assert_eq!(load(&format!("subject=node 1\n{}", good.trim_end())), Ok(()));
+    // The last digits of base64 may have unused bits.
+    for at in 0..good.find("-----END").unwrap() - 5 {
+        let other = if &good[at..=at] == "A" { "B" } else { "A" };
+        for damaged in [good[..at].to_owned(), [&good[..at], other, &good[at + 1..]].concat()] {
+            assert!(load(&damaged).unwrap_err().contains("node 1.crt"), "{damaged}");
+        }
+    }
+}
