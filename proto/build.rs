@@ -4,17 +4,16 @@ use prost::Message;
 use std::path::PathBuf;
 
 /// Contracts that reflection shows to clients. `peer.proto` is internal.
-const PUBLIC: [&str; 2] = ["mks/v1/kv.proto", "mks/v1/admin.proto"];
+const PUBLIC: [&str; 3] = ["mks/v1/kv.proto", "mks/v1/admin.proto", "mks/v1/access.proto"];
 const PRIVATE: &str = "mks/v1/peer.proto";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("public.bin"), protox::compile(PUBLIC, ["."])?.encode_to_vec())?;
 
-    let [kv, admin] = PUBLIC;
     // Keys and values are shared with the buffer that the socket filled, never copied.
     let services = tonic_prost_build::configure().bytes(".").codec_path("crate::codec::BoundedCodec");
-    services.compile_fds(protox::compile([kv, admin, PRIVATE], ["."])?)?;
+    services.compile_fds(protox::compile(PUBLIC.into_iter().chain([PRIVATE]), ["."])?)?;
     println!("cargo::rerun-if-changed=mks");
     Ok(())
 }

@@ -54,7 +54,9 @@ pub fn parse(text: &str) -> Result<Address, String> {
         None => text,
         Some((scheme, rest)) => match scheme.to_ascii_lowercase().as_str() {
             "http" | "grpc" | "tcp" => rest,
-            "https" | "grpcs" => return Err(format!("nodes do not speak TLS; leave out {scheme}://")),
+            "https" | "grpcs" => {
+                return Err(format!("leave out {scheme}://; a CA certificate (--tls-ca) turns on TLS"));
+            }
             _ => return Err(format!("leave out {scheme}://")),
         },
     };
@@ -154,7 +156,7 @@ mod tests {
             ("localhost:http", "\"http\" is no number"),
             ("localhost:0", "no port 0"),
             ("localhost:74000", "no port 74000"),
-            ("https://localhost:7400", "do not speak TLS"),
+            ("https://localhost:7400", "--tls-ca"),
             ("dns:///localhost:7400", "leave out dns://"),
             ("http://localhost:7402/get?key=a", "leave out the path /get?key=a"),
             ("me@localhost:7400", "'@' can't be part"),

@@ -87,7 +87,8 @@ pub fn floor_node(args: &FloorArgs) -> anyhow::Result<()> {
 
 /// A stream to a peer: what is sent goes out in frames, acknowledgements come back to the node.
 async fn link(node: &Arc<Node>, address: &str) -> anyhow::Result<mpsc::Sender<PeerMessage>> {
-    let channel = mks_client::connect(address).await.map_err(anyhow::Error::msg)?;
+    let channel =
+        mks_client::connect(address, &mks_client::Credentials::default()).await.map_err(anyhow::Error::msg)?;
     let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
     let frames = frames(queued, node.value.len(), |messages| Frame { messages, ..Frame::default() });
     let mut answers = PeerClient::new(channel).stream(frames).await?.into_inner();

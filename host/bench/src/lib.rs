@@ -43,16 +43,16 @@ const STUCK: Duration = Duration::from_secs(30);
 /// When no node answers, or this machine can't measure.
 pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Report, Error> {
     args.check().map_err(Error::Usage)?;
-    let addresses = reachable(client, shell).await?;
+    let client = &client.at(reachable(client, shell).await?)?;
     if args.fill {
-        fill(&addresses, args, shell).await?;
+        fill(client, args, shell).await?;
     }
     let servers = match &args.pids {
         ServerPids::None => Vec::new(),
         ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
-        ServerPids::Auto => cpu::listeners(&addresses),
+        ServerPids::Auto => cpu::listeners(client.addresses()),
     };
-    let mut report = window::measure(&addresses, &servers, args, (shell.progress)("measuring", None)).await?;
+    let mut report = window::measure(client, &servers, args, (shell.progress)("measuring", None)).await?;
     if args.limits {
         report.limits = Some(limits::measure(&report, args, shell).await?);
     }
@@ -62,7 +62,9 @@ pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Repo
 /// The nodes that accept connections now. A benchmark goes on with those; it says so, because the figures differ.
 async fn reachable(client: &Client, shell: Shell) -> Result<Vec<String>, Error> {
     let (mut reached, mut tries) = (Vec::new(), Vec::new());
-    let connected = join_all(client.addresses().iter().map(async |address| (address, connect(address).await)));
+    let connected = join_all(
+        client.addresses().iter().map(async |address| (address, connect(address, client.credentials()).await)),
+    );
     for (address, connected) in connected.await {
         match connected {
             Ok(_) => reached.push(address.clone()),
@@ -79,14 +81,14 @@ async fn reachable(client: &Client, shell: Shell) -> Result<Vec<String>, Error> 
 }
 
 /// Puts every key once.
-async fn fill(addresses: &[String], args: &BenchArgs, shell: Shell) -> Result<(), Error> {
+async fn fill(client: &Client, args: &BenchArgs, shell: Shell) -> Result<(), Error> {
     let load = Load::new(args, Plan::Fill);
     load.set_phase(Phase::Measure);
     let bar = (shell.progress)("filling", Some(args.keys));
     let local = LocalSet::new();
     local
         .run_until(async {
-            let mut workers = workers::spawn(&load, addresses, args);
+            let mut workers = workers::spawn(&load, client, args);
             let mut progressed = Instant::now();
             while !matches!(tokio::time::timeout(GLANCE, workers.join_next()).await, Ok(None)) {
                 if load.completed() > bar.position() {

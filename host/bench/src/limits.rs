@@ -6,6 +6,7 @@ use crate::floor::Floor;
 use crate::report::{Limits, Report};
 use crate::shell::{Error, Shell};
 use crate::window;
+use mks_client::Client;
 use std::time::Duration;
 
 /// Engine operations of a put: every one of three owners writes.
@@ -19,9 +20,13 @@ const FLOOR_DURATION_MAX: Duration = Duration::from_secs(10);
 pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> Result<Limits, Error> {
     let floor_args = BenchArgs { duration: args.duration.min(FLOOR_DURATION_MAX), rate: None, ..args.clone() };
     let nodes = Floor::start(args.value_size)?;
-    let floor =
-        window::measure(&nodes.addresses, &nodes.processes, &floor_args, (shell.progress)("network alone", None))
-            .await?;
+    let floor = window::measure(
+        &Client::new(&nodes.addresses)?,
+        &nodes.processes,
+        &floor_args,
+        (shell.progress)("network alone", None),
+    )
+    .await?;
     drop(nodes);
     let name = report.engine.as_deref().unwrap_or_else(|| {
         (shell.remark)("note: the nodes do not report their storage engine; measuring fjall");

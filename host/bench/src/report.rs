@@ -6,7 +6,7 @@ use crate::engine::EngineCost;
 use crate::load::Recorder;
 use crate::shell::{Error, NewTable};
 use hdrhistogram::Histogram;
-use mks_client::connect;
+use mks_client::{Client, connect};
 use mks_proto::v1::StatusRequest;
 use mks_proto::v1::admin_client::AdminClient;
 use serde::Serialize;
@@ -295,11 +295,11 @@ pub(super) struct Engines {
 }
 
 /// Asks every node. One that does not answer makes the sums unknown.
-pub(super) async fn engines(addresses: &[String]) -> Engines {
+pub(super) async fn engines(client: &Client) -> Engines {
     let mut sum = EngineWork::default();
     let mut names = Vec::new();
-    for address in addresses {
-        let Ok(channel) = connect(address).await else { return Engines::default() };
+    for address in client.addresses() {
+        let Ok(channel) = connect(address, client.credentials()).await else { return Engines::default() };
         let Ok(status) = AdminClient::new(channel).status(StatusRequest {}).await else { return Engines::default() };
         let Some(store) = status.into_inner().store else { return Engines::default() };
         sum.batches += store.batches;

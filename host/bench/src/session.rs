@@ -3,7 +3,7 @@
 use crate::load::{Load, Next, Outcome};
 use crate::workload::{Kind, Op};
 use futures_util::stream::{self, Stream};
-use mks_client::{connect, kv_client};
+use mks_client::{Credentials, connect, kv_client};
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{SessionOperation, SessionRequest, SessionResult};
@@ -36,9 +36,9 @@ pub(super) fn frames<T, F>(
 }
 
 /// Keeps `slots` operations under way at one node until the load is over; comes back when the node does.
-pub(super) async fn run(load: Load, address: String, slots: u32) {
+pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
     while !load.is_over() {
-        match drive(&load, &address, slots).await {
+        match drive(&load, &address, &credentials, slots).await {
             Ok(()) => return,
             Err(reason) => {
                 load.recorder().fail(&reason);
@@ -110,8 +110,8 @@ enum Wake {
     Never,
 }
 
-async fn drive(load: &Load, address: &str, slots: u32) -> Result<(), String> {
-    let channel = connect(address).await.map_err(|_| "UNREACHABLE".to_owned())?;
+async fn drive(load: &Load, address: &str, credentials: &Credentials, slots: u32) -> Result<(), String> {
+    let channel = connect(address, credentials).await.map_err(|_| "UNREACHABLE".to_owned())?;
     let (queue, queued) = mpsc::channel(slots as usize);
     let requests = frames(queued, load.value_size(), |operations| SessionRequest { operations });
     let opened = kv_client(channel).session(requests).await;

@@ -3,12 +3,11 @@
 use crate::load::{Load, Next, Outcome};
 use crate::session::{RECONNECT_PAUSE, reason_of};
 use crate::workload::Op;
-use mks_client::{Client, connect, kv_client};
+use mks_client::{Channel, Client, Credentials, connect, kv_client};
 use mks_proto::v1::kv_client::KvClient;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tonic::Code;
-use tonic::transport::Channel;
 
 const UNREACHABLE: &str = "UNREACHABLE";
 
@@ -25,13 +24,13 @@ struct Failed {
 }
 
 /// Keeps `slots` calls under way at one node until the load is over.
-pub(super) async fn run(load: Load, address: String, slots: u32) {
-    run_slots(load, slots, async || connect(&address).await.ok().map(kv_client).map(Caller::Node)).await;
+pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
+    run_slots(load, slots, async || connect(&address, &credentials).await.ok().map(kv_client).map(Caller::Node)).await;
 }
 
 /// Keeps `slots` operations under way at the owners of their keys until the load is over.
-pub(super) async fn run_library(load: Load, addresses: Vec<String>, slots: u32) {
-    run_slots(load, slots, async || Client::connect(&addresses).await.ok().map(Caller::Library)).await;
+pub(super) async fn run_library(load: Load, client: Client, slots: u32) {
+    run_slots(load, slots, async || client.clone().discover().await.ok().map(Caller::Library)).await;
 }
 
 async fn run_slots(load: Load, slots: u32, connect: impl AsyncFn() -> Option<Caller>) {

@@ -8,6 +8,7 @@ use crate::shell::Error;
 use crate::workers::spawn;
 use crate::workload::Plan;
 use indicatif::ProgressBar;
+use mks_client::Client;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 
@@ -20,7 +21,7 @@ const OWNERS: u64 = 3;
 
 /// One warm-up, one measured window, one drain.
 pub(super) async fn measure(
-    addresses: &[String],
+    client: &Client,
     servers: &[Process],
     args: &BenchArgs,
     bar: ProgressBar,
@@ -29,16 +30,16 @@ pub(super) async fn measure(
     let local = LocalSet::new();
     local
         .run_until(async {
-            let mut workers = spawn(&load, addresses, args);
+            let mut workers = spawn(&load, client, args);
             watch(&load, &bar, args.warmup).await;
-            let engines_before = report::engines(addresses).await;
+            let engines_before = report::engines(client).await;
             load.set_phase(Phase::Measure);
             let (started, before) = (Instant::now(), cpu::Sample::take(servers));
             watch(&load, &bar, args.duration).await;
             let (elapsed, after) = (started.elapsed(), cpu::Sample::take(servers));
             let (in_window, puts) = (load.completed(), load.recorder().puts.len());
             load.set_phase(Phase::Drain);
-            let engines_after = report::engines(addresses).await;
+            let engines_after = report::engines(client).await;
             let drained = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
             workers.abort_all();
             if drained.is_err() {

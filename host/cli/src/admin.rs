@@ -11,7 +11,7 @@ use crate::signature::signed;
 use crate::storage;
 use crate::units;
 use clap::{Args, Subcommand};
-use mks_client::{Client, Durability, Retry, durability};
+use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
     self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest,
@@ -20,7 +20,6 @@ use mks_proto::v1::{
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::time::Duration;
-use tonic::transport::Channel;
 
 type Admin = AdminClient<Channel>;
 
@@ -68,7 +67,9 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     let _ = writeln!(text, "node {node} of cluster {cluster}, epoch {epoch}, mks {version}");
     let ready = if status.ready { "serving" } else { "not serving" };
     let (up, memory) = (units::span(status.uptime_ms), units::bytes(status.resident_bytes));
-    let _ = writeln!(text, "{ready}; up {up}, {memory} resident, {} operations in progress", status.operations);
+    let figures = format!("; up {up}, {memory} resident, {} operations in progress", status.operations);
+    // A user without the right `observe` gets no figures.
+    let _ = writeln!(text, "{ready}{}", if status.uptime_ms == 0 { "" } else { &figures });
     if let Some(store) = &status.store {
         let disk = units::bytes(store.disk_bytes);
         let _ = writeln!(

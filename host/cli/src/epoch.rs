@@ -3,11 +3,10 @@
 use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::units;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{EpochEvent, EpochsRequest, EpochsResponse};
 use serde_json::{Value, json};
-use tonic::transport::Channel;
 
 pub(super) async fn epoch(client: &Client, output: &Output) -> Result<(), Failure> {
     let ask = |mut admin: AdminClient<Channel>| async move { admin.epochs(EpochsRequest {}).await };

@@ -4,13 +4,12 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::signature::signed;
 use clap::Args;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, stdin};
-use tonic::transport::Channel;
 
 type Admin = AdminClient<Channel>;
 

@@ -7,6 +7,12 @@ mod output;
 mod units;
 mod json_lines;
 mod state_file;
+mod credentials;
+
+mod access;
+
+mod cert;
+
 mod signature;
 mod follow;
 mod key;
@@ -54,7 +60,8 @@ Exit codes:
      a write may have happened
   7  `mks start`: the cluster no longer accepts this data directory, so a restart can't help
 
-Environment: MKS_ADDR is the default of --addr; MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
+Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
+MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
 
 /// A leaderless, replicated key-value store. Conflict resolvers and storage adapters are WebAssembly plugins
 #[derive(Debug, Parser)]
@@ -79,6 +86,8 @@ pub struct Common {
     /// Keep a session token in this file: reads then see what earlier commands with it wrote or read
     #[arg(long, global = true, value_name = "FILE")]
     pub session: Option<PathBuf>,
+    #[command(flatten)]
+    credentials: credentials::CredentialArgs,
 }
 
 fn default_address() -> String {
@@ -135,6 +144,11 @@ enum Command {
     /// Create, list and alter keyspaces
     #[command(subcommand)]
     Keyspace(admin::KeyspaceCommand),
+    #[command(flatten)]
+    Access(access::AccessCommand),
+    /// Create, renew, show and revoke TLS certificates
+    #[command(subcommand)]
+    Cert(cert::CertCommand),
     /// Measure a cluster: throughput, latency, CPU per operation
     Bench(Box<mks_bench::BenchArgs>),
     /// Create, build and check plugins on this machine, and install them on a cluster
@@ -176,10 +190,11 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Keygen(args) => return key::keygen(&args, output),
         Command::Storage(command) => return storage::storage(&command, output),
         Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::local(&command, output),
+        Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
         Command::BenchFloorNode(args) => return Ok(mks_bench::floor_node(&args)?),
         _ => {}
     }
-    let client = Client::new(&common.addr)?;
+    let client = common.credentials.client(&common.addr)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from)?;
     runtime.block_on(async {
         let Some(path) = &common.session else { return ask(&client, command, output).await };
@@ -219,7 +234,10 @@ async fn ask(client: &Client, command: Command, output: &Output) -> Result<(), F
         Command::Keyspace(command) => admin::keyspace(client, &command, output).await,
         Command::Bench(args) => bench::bench(client, &args, output).await,
         Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(client, &command, output).await,
+        Command::Access(command) => access::run(client, command, output).await,
+        Command::Cert(cert::CertCommand::Revoke(args)) => cert::revoke(client, &args, output).await,
         Command::Start(_)
+        | Command::Cert(_)
         | Command::Config(_)
         | Command::Keygen(_)
         | Command::Storage(_)

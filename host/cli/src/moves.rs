@@ -5,7 +5,7 @@ use crate::output::{Output, progress, table};
 use crate::units;
 use clap::Args;
 use futures_util::future::join_all;
-use mks_client::{Client, Retry, connect};
+use mks_client::{Channel, Client, Retry, connect};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{MoveWay, MovesRequest, MovesResponse, PartitionMove, Standing};
 use serde_json::{Value, json};
@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
-use tonic::transport::Channel;
 
 /// Time between two queries. Rates are averages over this time.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -83,7 +82,7 @@ struct Look {
 async fn look(client: &Client) -> Result<Look, Failure> {
     let members = client.members().await?;
     let alive = members.iter().filter(|member| member.standing() != Standing::Dead);
-    let answers = join_all(alive.map(async |member| (member.node, ask(&member.client_address).await))).await;
+    let answers = join_all(alive.map(async |member| (member.node, ask(client, &member.client_address).await))).await;
     let ask_any = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
     let mut latest = client.admin(Retry::Read, ask_any).await?;
     let (mut moves, mut silent) = (Vec::new(), Vec::new());
@@ -101,9 +100,9 @@ async fn look(client: &Client) -> Result<Look, Failure> {
     Ok(Look { at: Instant::now(), latest, moves, silent })
 }
 
-async fn ask(address: &str) -> Result<MovesResponse, String> {
+async fn ask(client: &Client, address: &str) -> Result<MovesResponse, String> {
     let answer = async {
-        let channel = connect(address).await?;
+        let channel = connect(address, client.credentials()).await?;
         let answer = AdminClient::new(channel).moves(MovesRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
@@ -260,7 +259,7 @@ pub(super) async fn wait(client: &Client, until: &Until, output: &Output) -> Res
     addresses.extend(others.map(|member| member.client_address));
     let mut known = BTreeSet::new();
     addresses.retain(|address| known.insert(address.clone()));
-    let client = Client::new(&addresses)?;
+    let client = client.at(&addresses)?;
     let bar = progress("moving", Some(0));
     let mut last = (Instant::now(), None);
     let mut said: Vec<String> = Vec::new();

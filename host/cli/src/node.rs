@@ -6,7 +6,7 @@ use crate::output::{Output, table};
 use crate::signature::signed;
 use crate::units;
 use clap::{Args, Subcommand};
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::wish::Wish as Asked;
 use mks_proto::v1::{
@@ -15,7 +15,6 @@ use mks_proto::v1::{
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use tonic::transport::Channel;
 
 type Admin = AdminClient<Channel>;
 

@@ -5,11 +5,10 @@ use crate::follow::follow;
 use crate::output::Output;
 use crate::units;
 use clap::Args;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{RepairProgress, RepairRequest};
 use serde_json::{Value, json};
-use tonic::transport::Channel;
 
 /// `mks repair`
 #[derive(Clone, Debug, Args)]

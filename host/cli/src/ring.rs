@@ -4,12 +4,11 @@ use crate::failure::Failure;
 use crate::output::{Output, table};
 use bytes::Bytes;
 use clap::Args;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Key, RingRange, RingRequest, RingResponse};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use tonic::transport::Channel;
 
 type Admin = AdminClient<Channel>;
 

@@ -5,12 +5,11 @@ use crate::follow::follow;
 use crate::output::Output;
 use crate::units;
 use clap::Args;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DiskFault, ScrubProgress, ScrubRequest, ScrubStatus};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use tonic::transport::Channel;
 
 /// `mks scrub`
 #[derive(Clone, Debug, Args)]

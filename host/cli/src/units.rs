@@ -52,19 +52,33 @@ pub(super) fn keys(count: u64) -> String {
 /// For other texts, and for sizes that no value may have.
 pub(super) fn size(text: &str) -> Result<usize, String> {
     /// As `limits.value_bytes_max` allows.
-    const MAX: usize = 16 << 20;
+    const MAX: u64 = 16 << 20;
+    match byte_count(text)? {
+        bytes @ ..=MAX => Ok(bytes as usize),
+        _ => Err(format!("{text} is too large: a value has at most {} MiB", MAX >> 20)),
+    }
+}
+
+/// Any number of bytes, in the units of [`size`].
+pub(super) fn byte_count(text: &str) -> Result<u64, String> {
+    let wrong = || format!("{text:?} is not a size; write it like 2000, 64KB or 1MB");
     let trimmed = text.trim();
     let (number, unit) = trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len()));
     let shift = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 0,
         "k" | "kb" | "kib" => 10,
         "m" | "mb" | "mib" => 20,
-        _ => return Err(format!("{text:?} is not a size; write it like 2000, 64KB or 1MB")),
+        "g" | "gb" | "gib" => 30,
+        _ => return Err(wrong()),
     };
-    let bytes =
-        number.parse::<usize>().map_err(|_| format!("{text:?} is not a size; write it like 2000, 64KB or 1MB"))?;
-    let bytes = bytes.checked_mul(1 << shift).filter(|bytes| *bytes <= MAX);
-    bytes.ok_or_else(|| format!("{text} is too large: a value has at most {} MiB", MAX >> 20))
+    Ok(number.parse::<u64>().map_err(|_| wrong())?.saturating_mul(1 << shift))
+}
+
+/// The lifetime of a token or a certificate: a duration of at most 100 years.
+pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = duration(text)?;
+    let is_sensible = (1..=36_525 * 86_400).contains(&lifetime.as_secs());
+    is_sensible.then_some(lifetime).ok_or_else(|| "use at least 1s and at most 100 years".to_owned())
 }
 
 /// Bytes in the largest binary unit that leaves a number above one.

@@ -1,10 +1,12 @@
 //! Sends requests to the first node that answers, and to the next one where that is safe.
 
 use crate::connect::{ANSWER_BYTES_MAX, Kept, Search, addresses, innermost, is_connection_lost, is_unsent, kv_client};
+use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Change, Error, NO_LEADER, detail_of, is_elsewhere};
 use crate::routes::{Link, Routes};
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
+use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{
@@ -14,7 +16,6 @@ use mks_proto::v1::{
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 /// How much longer than the node's own deadline the client waits: the node's answer says more than a timeout here.
@@ -44,6 +45,7 @@ pub enum Retry {
 #[derive(Clone, Debug)]
 pub struct Client {
     addresses: Vec<String>,
+    credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
     kept: Arc<Kept>,
     /// What the client knows of the cluster, if it learns the ring.
@@ -59,7 +61,35 @@ impl Client {
     /// # Errors
     /// When there is no address, or one of the texts is none.
     pub fn new<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
-        Ok(Self { addresses: addresses(nodes)?, deadline_ms: None, kept: Arc::default(), routes: None, session: None })
+        Ok(Self {
+            addresses: addresses(nodes)?,
+            credentials: Arc::default(),
+            deadline_ms: None,
+            kept: Arc::default(),
+            routes: None,
+            session: None,
+        })
+    }
+
+    /// A client of the given addresses with these credentials. It shares no connections with this one, and knows the
+    /// ring only after [`Self::discover`].
+    #[must_use]
+    pub fn with_credentials(self, credentials: Credentials) -> Self {
+        Self { credentials: Arc::new(credentials), kept: Arc::default(), routes: None, ..self }
+    }
+
+    /// Its TLS settings and its token.
+    #[must_use]
+    pub fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// A client of other addresses, with the same credentials.
+    ///
+    /// # Errors
+    /// See [`Self::new`].
+    pub fn at<T: AsRef<str>>(&self, nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
+        Ok(Self { credentials: Arc::clone(&self.credentials), ..Self::new(nodes)? })
     }
 
     /// Sets the deadline of reads and writes whose options have none: the node answers within it, or returns an error.
@@ -151,6 +181,19 @@ impl Client {
         self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
     }
 
+    /// Sends any request to the service `Access` of the first node that can serve it.
+    ///
+    /// # Errors
+    /// See [`Self::put`].
+    pub async fn access<T, F>(&self, retry: Retry, ask: impl Fn(AccessClient<Channel>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let deadline = (retry == Retry::Read).then_some(READ_PATIENCE);
+        let access = |channel: Channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
+    }
+
     /// All requests go through here, so that each of them finds the next node in the same way. `owners` come first.
     pub(crate) async fn ask<T, F>(
         &self,
@@ -168,7 +211,7 @@ impl Client {
         let open = owners.chain(kept.as_ref().map(|(address, channel)| (address.as_str(), channel)));
         let mut search = Search::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
         let mut unsure = None;
-        while let Some((address, channel)) = search.next().await {
+        while let Some((address, channel)) = search.next(&self.credentials).await {
             let status = match tokio::time::timeout(waited, ask(address, channel.clone())).await {
                 Ok(Ok(response)) => {
                     self.kept.set(address, channel);
@@ -306,7 +349,9 @@ mod tests {
                 && let Some(reason) = reason.strip_prefix('`')
             {
                 let detail = ErrorDetail { reason: reason.trim_end_matches('`').into(), ..ErrorDetail::default() };
-                assert_eq!(is_elsewhere(&detail), matches!(retry, "yes" | "other node"), "{line}");
+                // A client above its rate limit must slow down, and not ask every node.
+                let goes_on = matches!(retry, "yes" | "other node") && detail.reason != "RATE_LIMITED";
+                assert_eq!(is_elsewhere(&detail), goes_on, "{line}");
                 let error = Error::Refused(Box::new(detail));
                 assert_eq!(error.is_transient(), matches!(retry, "yes" | "other node" | "same id"), "{line}");
                 let may_be_stored = matches!(retry, "same id" | "look first") || error.reason() == "TOO_MANY_SIBLINGS";

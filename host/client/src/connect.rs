@@ -3,8 +3,10 @@
 //! A machine that is paused or overloaded still accepts connections, and may act later on what it was sent. So a node
 //! must answer a health check first. Until then it was sent nothing that matters, and another node can be asked.
 
+use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Error as Failed};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use hyper_util::rt::TokioIo;
 use mks_proto::address::client_address;
 use mks_proto::v1::kv_client::KvClient;
 use std::collections::VecDeque;
@@ -12,7 +14,7 @@ use std::error::Error;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use tonic::{Code, ConnectError, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
@@ -56,12 +58,17 @@ pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Re
 ///
 /// # Errors
 /// The reason as text. The node got no request but a health check.
-pub async fn connect(address: &str) -> Result<Channel, String> {
+pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel, String> {
     let answered = async {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| innermost(&error))?;
         let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
-        let channel = endpoint.connect().await.map_err(|error| innermost(&error))?;
+        let target = (address.to_owned(), credentials.clone());
+        let connector = tower::service_fn(move |_| {
+            let (address, credentials) = target.clone();
+            async move { credentials.open(&address).await.map(TokioIo::new) }
+        });
+        let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(connector);
+        let channel = Channel::new(channel, credentials.bearer.clone());
         match HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await {
             Err(status) if is_connection_lost(&status) => Err(innermost(&status)),
             // Whatever else a node says shows that it lives: one that does not serve yet says why when it is asked.
@@ -132,7 +139,7 @@ impl<'a> Search<'a> {
     }
 
     /// The next node that answers; `None` when all addresses were tried.
-    pub(crate) async fn next(&mut self) -> Option<(&'a str, Channel)> {
+    pub(crate) async fn next(&mut self, credentials: &Credentials) -> Option<(&'a str, Channel)> {
         if let Some(open) = self.open.pop_front() {
             return Some(open);
         }
@@ -140,7 +147,7 @@ impl<'a> Search<'a> {
         loop {
             if let Some(address) = self.untried.pop_front() {
                 begun.push(address);
-                under_way.push(async move { (address, connect(address).await) });
+                under_way.push(async move { (address, connect(address, credentials).await) });
             }
             let first = if self.untried.is_empty() {
                 under_way.next().await

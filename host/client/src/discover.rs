@@ -27,7 +27,15 @@ impl Client {
     /// # Errors
     /// When one of the texts is no address, no node answers, or the cluster is still forming.
     pub async fn connect<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
-        let mut client = Self::new(nodes)?;
+        Self::new(nodes)?.discover().await
+    }
+
+    /// Does what [`Self::connect`] does, with the addresses and credentials of this client.
+    ///
+    /// # Errors
+    /// When no node answers or accepts the credentials, or the cluster is still forming.
+    pub async fn discover(self) -> Result<Self, Error> {
+        let mut client = self;
         let discovery = Discovery { cluster: client.status().await?.cluster, seeds: client.clone() };
         let (sender, receiver) = watch::channel(Arc::new(discovery.routes(&client, &Routes::default()).await?));
         tokio::spawn(async move {
@@ -89,7 +97,7 @@ impl Discovery {
             return Some((member.node, link.clone()));
         }
         let open = async {
-            let channel = connect(&address).await.ok()?;
+            let channel = connect(&address, self.seeds.credentials()).await.ok()?;
             // Behind a tunnel or NAT, the advertised address may lead to a node of another cluster.
             let status = AdminClient::new(channel.clone()).status(StatusRequest {}).await.ok()?.into_inner();
             if status.cluster != self.cluster || status.node != member.node || !status.ready {

@@ -73,8 +73,14 @@ impl Error {
         match self {
             Self::Address(_) => false,
             Self::Unreachable(_) | Self::Lost { .. } | Self::Silent { .. } => true,
-            Self::Refused(detail) => is_elsewhere(detail) || is_unfinished(detail),
+            Self::Refused(detail) => is_elsewhere(detail) || is_unfinished(detail) || self.is_rate_limited(),
         }
+    }
+
+    /// Whether the user is above a rate limit. Nothing was done, and the request will succeed after a pause.
+    #[must_use]
+    pub fn is_rate_limited(&self) -> bool {
+        self.reason() == "RATE_LIMITED"
     }
 
     /// What a node said. If several nodes could not serve the request, this is what the first of them said. `None` when

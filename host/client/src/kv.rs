@@ -2,6 +2,7 @@
 
 use crate::client::{Client, Retry};
 use crate::connect::kv_client;
+use crate::credentials::Channel;
 use crate::error::{Change, Error, detail_of, is_absence};
 use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
 use crate::request::Siblings;
@@ -15,7 +16,6 @@ use mks_proto::v1::{
 };
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 impl Client {

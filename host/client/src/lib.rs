@@ -17,6 +17,18 @@
 //! # }
 //! ```
 //!
+//! With TLS and an API token:
+//!
+//! ```no_run
+//! # async fn example(token: &str) -> Result<(), Box<dyn std::error::Error>> {
+//! use mks_client::{Client, ClientTls, Credentials};
+//!
+//! let credentials = Credentials::default().with_tls(ClientTls::new("ca.crt".into(), None)?).with_token(token)?;
+//! let client = Client::new(["10.0.0.1:7400"])?.with_credentials(credentials).discover().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! In a causal keyspace, a write replaces exactly the versions whose context it has:
 //!
 //! ```no_run
@@ -38,6 +50,8 @@ mod duration;
 mod request;
 mod request_id;
 mod error;
+mod credentials;
+
 mod connect;
 mod pipeline;
 mod routes;
@@ -48,11 +62,13 @@ mod streams;
 
 pub use client::{Client, Retry};
 pub use connect::{connect, kv_client};
+pub use credentials::{Bearer, Channel, Credentials, MalformedToken};
 pub use durability::{Durability, durability};
 pub use duration::duration;
 pub use error::{Attempt, Change, Error};
 /// The requests and answers.
 pub use mks_proto::v1;
+pub use mks_tls::{ClientTls, Identity};
 pub use request::{Siblings, delete_request, get_request, key, put_request};
 pub use request_id::request_id;
 pub use streams::{Pages, Scan, Watch};

@@ -1,13 +1,13 @@
 //! One `Kv.Session` stream that all requests to a node share. It costs the node several times less than single calls.
 
 use crate::connect::{innermost, kv_client};
+use crate::credentials::Channel;
 use futures_util::StreamExt as _;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::{SessionOperation, SessionRequest, SessionResponse, SessionResult};
 use std::collections::HashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 /// The largest operation of a pipeline. A larger one would delay the others, so it gets a call of its own.

@@ -1,9 +1,9 @@
 //! Which nodes own a key, and the connections to them. Outdated routes cost one hop: any node serves any key.
 
+use crate::credentials::Channel;
 use crate::pipeline::Pipeline;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
-use tonic::transport::Channel;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The cluster at one moment.

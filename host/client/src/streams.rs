@@ -2,13 +2,13 @@
 
 use crate::client::{Client, Retry};
 use crate::connect::{innermost, kv_client};
+use crate::credentials::Channel;
 use crate::error::{Attempt, Change, Error};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use tonic::transport::Channel;
 use tonic::{Response, Status, Streaming};
 
 /// How long a broken stream is opened again, and the pause between two attempts.
@@ -141,7 +141,8 @@ impl<T> Resuming<T> {
             let Err(error) = &received else { return received };
             self.open = None;
             let has_time = failing_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE;
-            if !(self.has_begun && has_time && error.is_transient()) {
+            let waits = error.is_rate_limited() || self.has_begun && has_time && error.is_transient();
+            if !waits {
                 return received;
             }
             sleep(AGAIN).await;

@@ -3,6 +3,7 @@
 //! It carries bytes and proves their sender. What they mean, and whether the sender is a member, is for
 //! [`mks_logic::member`] to say.
 
+use crate::keys::ClusterKeys;
 use bytes::Bytes;
 use mks_logic::id::{Incarnation, NodeId};
 use rand::TryRng;
@@ -36,7 +37,7 @@ const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 /// The socket can't be used without blocking, or the system has no random bytes.
 pub fn open(
     socket: StdUdpSocket,
-    key: &[u8; 32],
+    key: &ClusterKeys,
     me: NodeId,
     cluster: u128,
     on_drop: OnDrop,
@@ -47,7 +48,7 @@ pub fn open(
     let sender = GossipSender {
         is_ipv6: socket.local_addr()?.is_ipv6(),
         socket: socket.try_clone()?,
-        sealer: Sealer::new(key, me, cluster, opening),
+        sealer: Sealer::new(&key.own, me, cluster, opening),
         on_drop: on_drop.clone(),
     };
     let receiver = GossipReceiver {
@@ -163,7 +164,8 @@ mod tests {
         let counted = drops.clone();
         let on_drop = Arc::new(move |reason| *counted.lock().unwrap().entry(reason).or_insert(0) += 1);
         let (sender, receiver) =
-            super::open(StdUdpSocket::bind("127.0.0.1:0").unwrap(), &KEY, NodeId(node), 1 << 100, on_drop).unwrap();
+            super::open(StdUdpSocket::bind("127.0.0.1:0").unwrap(), &KEY.into(), NodeId(node), 1 << 100, on_drop)
+                .unwrap();
         (sender, receiver, drops)
     }
 
@@ -240,7 +242,7 @@ mod tests {
             eprintln!("skipped: this machine has no IPv6");
             return;
         };
-        let (sender, _) = super::open(socket, &KEY, NodeId(1), 1 << 100, on_drop).unwrap();
+        let (sender, _) = super::open(socket, &KEY.into(), NodeId(1), 1 << 100, on_drop).unwrap();
         let (_, mut receiver, _) = open(2);
         sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
         assert_eq!(timeout(PATIENCE, receiver.recv()).await.unwrap().0, NodeId(1));

@@ -6,6 +6,7 @@ use crate::metrics::Metrics;
 use crate::net::{Held, Intake, Unread};
 use crate::pace::Scans;
 use crate::plugins::Plugins;
+use crate::security::Security;
 use crate::token::{Seals, Tokens};
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Copies, State};
@@ -107,6 +108,8 @@ pub struct PeerView {
     pub alive: bool,
     /// Whether the peer stream is up.
     pub linked: bool,
+    /// The highest level that its release supports, once it has said so.
+    pub level: Option<u32>,
     /// Its wall clock minus ours when its last frame arrived, milliseconds.
     pub clock_offset_ms: i64,
     /// Writes that this node keeps for it.
@@ -229,6 +232,8 @@ pub struct Handle {
     pub plugins: Arc<Plugins>,
     /// Seals and opens context tokens.
     pub tokens: Arc<Tokens>,
+    /// TLS, credentials, rate limits and the audit log.
+    pub security: Arc<Security>,
     /// The pump's front door; full means busy.
     pub calls: mpsc::Sender<Call>,
     /// Operators' way to the pump.

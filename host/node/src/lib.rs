@@ -6,12 +6,16 @@ pub mod clock;
 mod priority;
 pub mod cursor;
 pub mod items;
+pub mod keys;
+
 pub mod token;
 pub mod fault;
 pub mod epoch_log;
 pub mod plugins;
 pub mod gossip;
 pub mod metrics;
+pub mod security;
+
 pub mod net;
 pub mod pace;
 pub mod handle;

@@ -18,6 +18,8 @@ pub(crate) use unread::Outgoing;
 pub use unread::{Held, Unread};
 
 use crate::metrics::{Metrics, Surface};
+use crate::security::{Connection, Security};
+use mks_tls::{Port, Stream};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -119,12 +121,35 @@ pub async fn accept<F, Fut>(
     }
 }
 
+/// Sets up TLS on an accepted socket, if its client wants that. `None`: the handshake failed, or the node stops.
+pub(crate) async fn secure(
+    security: &Arc<Security>,
+    port: Port,
+    socket: TcpStream,
+    stopping: Stopping,
+) -> Option<(Stream, Arc<Connection>)> {
+    let secured = async {
+        match security.accept(port, socket).await {
+            Ok(secured) => Some(secured),
+            Err(socket) => {
+                linger(socket?.into()).await;
+                None
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        secured = secured => secured,
+        () = stopping.wait() => None,
+    }
+}
+
 /// Closes a connection whose client may still be sending. Many clients read the answer only when they have sent
 /// everything; if the node closed at once, the operating system would reset the connection and drop the answer.
 ///
 /// So this says that nothing more comes, and reads and drops what arrives until the client closes the connection too,
 /// sends nothing for [`LINGER_SILENCE`], or [`LINGER_MAX`] has passed.
-pub(crate) async fn linger(mut stream: TcpStream) {
+pub(crate) async fn linger(mut stream: Stream) {
     if stream.shutdown().await.is_err() {
         return;
     }

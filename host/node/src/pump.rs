@@ -390,7 +390,7 @@ impl Pump {
         let peer = |(node, alive, linked, clock_offset_ms)| {
             let owed = owed.get(&node).copied().unwrap_or_default();
             let needs_sync = needs_sync.get(&node).copied().unwrap_or_default();
-            PeerView { node, alive, linked, clock_offset_ms, owed, needs_sync }
+            PeerView { node, alive, linked, level: self.parts.node.level_of(node), clock_offset_ms, owed, needs_sync }
         };
         self.parts.view.store(Arc::new(PumpView {
             incarnation: node.incarnation(),

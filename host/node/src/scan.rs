@@ -8,13 +8,15 @@ use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::Stopping;
 use crate::pace::Pace;
+use crate::security::{Action, Caller};
 use crate::stream::{Parts, call_patiently, deliver};
 use crate::token::Seals;
 use futures_util::stream::try_unfold;
 use mks_logic::event::{Answer, Operation, Request};
-use mks_logic::id::PartitionId;
+use mks_logic::id::{KeyspaceId, PartitionId};
 use mks_logic::page::{Listed, Span};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -31,6 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// What a client wants to read.
 #[derive(Clone, Debug)]
 pub struct Walk {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
     /// The request for the first page.
     pub request: Request,
     /// Partitions to read; that of the first page is among them.
@@ -121,16 +125,17 @@ impl Scan {
         }
     }
 
-    /// Reads until the client has all keys, or goes away.
+    /// Reads until the client has all keys, goes away, or loses its right.
     #[must_use]
-    pub fn stream(self, stopping: Stopping) -> Parts<(Step, Seals)> {
+    pub fn stream(self, caller: Arc<Caller>, stopping: Stopping) -> Parts<(Step, Seals)> {
+        let reads = (Action::SCAN, self.walk.keyspace);
         let steps = try_unfold(Some(self), |scan| async {
             let Some(mut scan) = scan else { return Ok(None) };
             let (step, seals) = (scan.next().await?, scan.handle.seals(&scan.walk.request));
             let goes_on = scan.walk.limit > 0 && !step.next.is_empty();
             Ok(Some(((step, seals), goes_on.then_some(scan))))
         });
-        deliver(steps, stopping)
+        caller.guard(reads, deliver(steps, stopping), |(step, _)| &step.found)
     }
 
     async fn page(&mut self, room: usize) -> Result<Answer, Fault> {

@@ -77,6 +77,7 @@ pub fn warnings(handle: &Handle) -> Vec<String> {
                 .push(format!("{} does not answer gossip; other nodes keep hints for it until it is back", peer.node));
         }
     }
+    warnings.extend(handle.security.warnings());
     warnings.extend(ahead(view.ahead_ms));
     warnings.extend(plugins(handle));
     if view.sync.drifting > 0 {

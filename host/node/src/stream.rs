@@ -3,6 +3,7 @@
 use crate::fault::{Fault, Reason, Retry};
 use crate::handle::Handle;
 use crate::net::Stopping;
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use mks_logic::event::{Answer, OpError, Request};
 use std::pin::pin;
@@ -17,7 +18,7 @@ const AGAIN: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The parts of a stream. An error is its last item.
-pub(crate) type Parts<T> = ReceiverStream<Result<T, Fault>>;
+pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
 /// Sends a read again while owners are busy, down or moving, for up to `patience` after its first failure.
 pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Duration) -> Result<Answer, Fault> {
@@ -76,7 +77,7 @@ fn deliver_within<T: Send + 'static>(
             drop(sender.send(Err(fault)).await);
         }
     });
-    ReceiverStream::new(receiver)
+    ReceiverStream::new(receiver).boxed()
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //! so they have a tag too.
 
 use crate::cursor;
+use crate::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
 use mks_logic::cluster::State;
 use mks_logic::context::Context;
@@ -49,8 +50,8 @@ pub enum BadToken {
 
 /// Seals and opens the tokens of one cluster.
 pub struct Tokens {
-    key: [u8; blake3::KEY_LEN],
-    session_key: [u8; blake3::KEY_LEN],
+    keys: ClusterKeys,
+    session_keys: ClusterKeys,
 }
 
 impl fmt::Debug for Tokens {
@@ -60,13 +61,10 @@ impl fmt::Debug for Tokens {
 }
 
 impl Tokens {
-    /// `cluster_key` is the secret that all nodes share: a token of one is good at every other.
+    /// All nodes share the cluster key: a token of one is good at every other.
     #[must_use]
-    pub fn new(cluster_key: &[u8; 32]) -> Self {
-        Self {
-            key: blake3::derive_key(KEY_CONTEXT, cluster_key),
-            session_key: blake3::derive_key(SESSION_KEY_CONTEXT, cluster_key),
-        }
+    pub fn new(keys: &ClusterKeys) -> Self {
+        Self { keys: keys.derive(KEY_CONTEXT), session_keys: keys.derive(SESSION_KEY_CONTEXT) }
     }
 
     /// The token of a context.
@@ -74,7 +72,7 @@ impl Tokens {
     pub fn seal(&self, cluster: u128, key: &Key, context: &Context) -> Bytes {
         let mut token = vec![FORMAT];
         context.encode(&mut token);
-        let tag = self.tag(cluster, key, &token);
+        let tag = Self::tag(&self.keys.own, cluster, key, &token);
         token.put_slice(tag.as_bytes());
         token.into()
     }
@@ -93,7 +91,7 @@ impl Tokens {
         let sealed = token.slice(..token.len() - TAG);
         let tag: [u8; TAG] = token[sealed.len()..].try_into().map_err(|_| BadToken::Format)?;
         // In constant time: how much of a guess is right must not show.
-        if self.tag(cluster, key, &sealed) != blake3::Hash::from(tag) {
+        if self.keys.accepted().all(|secret| Self::tag(secret, cluster, key, &sealed) != tag) {
             return Err(BadToken::Forged);
         }
         Context::from_bytes(sealed.slice(1..)).map_err(|_| BadToken::Format)
@@ -102,9 +100,12 @@ impl Tokens {
     /// The token of a session: 201 bytes at most.
     #[must_use]
     pub fn seal_session(&self, cluster: u128, session: &Session) -> Bytes {
+        Self::session_token(&self.session_keys.own, cluster, session)
+    }
+
+    fn session_token(secret: &[u8; 32], cluster: u128, session: &Session) -> Bytes {
         let content = session.to_bytes();
-        let tag =
-            blake3::Hasher::new_keyed(&self.session_key).update(&cluster.to_be_bytes()).update(&content).finalize();
+        let tag = blake3::Hasher::new_keyed(secret).update(&cluster.to_be_bytes()).update(&content).finalize();
         [&[FORMAT], &content[..], &tag.as_bytes()[..SESSION_TAG]].concat().into()
     }
 
@@ -115,11 +116,14 @@ impl Tokens {
             return Some(Session::default());
         }
         let session = Session::from_bytes(token.get(1..token.len().checked_sub(SESSION_TAG)?)?)?;
-        (self.seal_session(cluster, &session) == token).then_some(session)
+        self.session_keys
+            .accepted()
+            .any(|secret| Self::session_token(secret, cluster, &session) == token)
+            .then_some(session)
     }
 
-    fn tag(&self, cluster: u128, key: &Key, sealed: &[u8]) -> blake3::Hash {
-        let mut hasher = blake3::Hasher::new_keyed(&self.key);
+    fn tag(secret: &[u8; 32], cluster: u128, key: &Key, sealed: &[u8]) -> blake3::Hash {
+        let mut hasher = blake3::Hasher::new_keyed(secret);
         hasher.update(&cluster.to_be_bytes()).update(&key.keyspace.0.to_be_bytes());
         for part in [&key.partition_key, &key.sort_key] {
             hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
@@ -231,7 +235,7 @@ mod tests {
     /// Clients keep session tokens over upgrades.
     #[test]
     fn a_session_token_keeps_its_form_has_at_most_201_bytes_and_opens_only_unchanged() {
-        let (tokens, mut session) = (Tokens::new(&[1; 32]), Session::default());
+        let (tokens, mut session) = (Tokens::new(&[1; 32].into()), Session::default());
         let mut write = |number: u64| {
             let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
             session.wrote(&key, mks_logic::time::Hlc::from_ms(1_790_000_000_000 + number));
@@ -251,21 +255,21 @@ mod tests {
 
     #[test]
     fn a_token_gives_its_context_back_on_every_node_and_is_short() {
-        let token = Tokens::new(&[1; 32]).seal(CLUSTER, &key(), &context());
-        assert_eq!(Tokens::new(&[1; 32]).open(CLUSTER, &key(), &token), Ok(context()));
+        let token = Tokens::new(&[1; 32].into()).seal(CLUSTER, &key(), &context());
+        assert_eq!(Tokens::new(&[1; 32].into()).open(CLUSTER, &key(), &token), Ok(context()));
         assert!(token.len() < 50, "{}", token.len());
     }
 
     #[test]
     fn a_key_without_any_write_has_a_token_too() {
-        let tokens = Tokens::new(&[1; 32]);
+        let tokens = Tokens::new(&[1; 32].into());
         let token = tokens.seal(CLUSTER, &key(), &Context::default());
         assert_eq!(tokens.open(CLUSTER, &key(), &token), Ok(Context::default()));
     }
 
     #[test]
     fn a_token_is_good_for_its_key_and_its_cluster_alone() {
-        let tokens = Tokens::new(&[1; 32]);
+        let tokens = Tokens::new(&[1; 32].into());
         let token = tokens.seal(CLUSTER, &key(), &context());
         let keys = [
             Key { keyspace: KeyspaceId(4), ..key() },
@@ -276,12 +280,12 @@ mod tests {
             assert_eq!(tokens.open(CLUSTER, &other, &token), Err(BadToken::Forged), "{other:?}");
         }
         assert_eq!(tokens.open(CLUSTER + 1, &key(), &token), Err(BadToken::Forged));
-        assert_eq!(Tokens::new(&[2; 32]).open(CLUSTER, &key(), &token), Err(BadToken::Forged));
+        assert_eq!(Tokens::new(&[2; 32].into()).open(CLUSTER, &key(), &token), Err(BadToken::Forged));
     }
 
     #[test]
     fn a_token_that_was_changed_cut_or_made_up_is_none() {
-        let tokens = Tokens::new(&[1; 32]);
+        let tokens = Tokens::new(&[1; 32].into());
         let token = tokens.seal(CLUSTER, &key(), &context());
         for at in 0..token.len() {
             let mut changed = token.to_vec();

@@ -7,6 +7,7 @@ use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::Stopping;
+use crate::security::{Action, Caller};
 use crate::stream::{Parts, call_patiently, deliver};
 use crate::token::Seals;
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use mks_logic::id::PartitionId;
 use mks_logic::page::Listed;
 use mks_logic::watch::{Cursor, Poll, Polled};
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -51,7 +53,13 @@ pub struct Notice {
 ///
 /// # Errors
 /// [`Reason::Busy`] when the node's clients watch too many partitions.
-pub fn start(handle: &Handle, polls: Vec<Poll>, stopping: Stopping) -> Result<Parts<Notice>, Fault> {
+pub fn start(
+    handle: &Handle,
+    caller: Arc<Caller>,
+    polls: Vec<Poll>,
+    stopping: Stopping,
+) -> Result<Parts<Notice>, Fault> {
+    let reads = (Action::WATCH, polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
     let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(
@@ -70,7 +78,8 @@ pub fn start(handle: &Handle, polls: Vec<Poll>, stopping: Stopping) -> Result<Pa
         token_at: Instant::now(),
         _place: place,
     };
-    Ok(deliver(try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) }), stopping))
+    let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
+    Ok(caller.guard(reads, deliver(notices, stopping), |notice| &notice.changes))
 }
 
 /// The position of a poll in [`Watch::polls`], and its answer.

@@ -20,23 +20,29 @@ const EDGES: [(&str, &[&str]); 11] = [
     ("host/sandbox", &["mks-logic", "mks-laws"]),
     ("proto", &[]),
     ("host/tls", &["mks-proto"]),
-    ("host/node", &["mks-logic", "mks-store", "mks-sandbox", "mks-proto"]),
-    ("host/client", &["mks-proto"]),
+    ("host/node", &["mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
+    ("host/client", &["mks-proto", "mks-tls"]),
     ("host/bench", &["mks-client", "mks-logic", "mks-proto"]),
-    ("host/cli", &["mks-bench", "mks-client", "mks-logic", "mks-node", "mks-proto", "mks-sandbox", "mks-store"]),
+    (
+        "host/cli",
+        &["mks-bench", "mks-client", "mks-logic", "mks-node", "mks-proto", "mks-sandbox", "mks-store", "mks-tls"],
+    ),
     ("guest-sdk", &["mks-laws"]),
     ("guest-sdk/laws", &[]),
 ];
 /// What plugins may use beside the SDK: code that computes, and asks nobody for anything.
 const PLUGIN_CRATES: [&str; 4] = ["blake3", "chacha20poly1305", "lz4_flex", "xxhash-rust"];
 /// Crates that are heavy or hard to replace, and the only rooms that may name them.
-const DOORS: [(&str, &[&str]); 7] = [
+const DOORS: [(&str, &[&str]); 10] = [
     ("wasmtime", &["host/sandbox"]),
     ("fjall", &["host/store"]),
     ("rocksdb", &["host/store"]),
     ("tonic", &["host/node", "host/client", "host/bench", "host/cli", "proto", "tests/cluster"]),
     ("openraft", &["host/node"]),
     ("axum", &["host/node"]),
+    ("rustls", &["host/tls"]),
+    ("rcgen", &["host/tls"]),
+    ("argon2", &["host/node"]),
     ("foca", &["host/logic"]),
 ];
 

@@ -112,15 +112,23 @@ impl Cluster {
     /// # Errors
     /// Why there are no such hosts here.
     pub fn on_hosts(count: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Result<Self, String> {
-        let turn = Turn::wait();
-        let hosts = Hosts::make(count)?;
-        let mut cluster = Self::on(hosts.network(), Some(hosts), turn);
+        let mut cluster = Self::empty_on_hosts(count)?;
         for id in 1..=u64::from(count) {
             let first = if id == 1 { NodeSetup::founder(count.into()) } else { NodeSetup::joiner(&[1]) };
             cluster.add(id, &setup(first)).start();
         }
         cluster.wait_ready();
         Ok(cluster)
+    }
+
+    /// A cluster without nodes, with hosts for the nodes 1 to `count`.
+    ///
+    /// # Errors
+    /// Why there are no such hosts here.
+    pub fn empty_on_hosts(count: u8) -> Result<Self, String> {
+        let turn = Turn::wait();
+        let hosts = Hosts::make(count)?;
+        Ok(Self::on(hosts.network(), Some(hosts), turn))
     }
 
     fn on(network: [u8; 3], hosts: Option<Hosts>, turn: Turn) -> Self {

@@ -168,6 +168,15 @@ impl Node {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
+    /// The id of its process.
+    ///
+    /// # Panics
+    /// When it was not started.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the node runs").id()
+    }
+
     /// `kill -9`, and waits until the process is gone.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
@@ -182,8 +191,7 @@ impl Node {
     /// # Panics
     /// When the process does not live.
     pub fn signal(&self, name: &str) {
-        let child = self.child.as_ref().expect("a node gets signals while it runs");
-        let status = Command::new("kill").arg(format!("-{name}")).arg(child.id().to_string()).status();
+        let status = Command::new("kill").arg(format!("-{name}")).arg(self.pid().to_string()).status();
         assert!(status.expect("there is a kill command").success(), "node {} took no SIG{name}", self.id);
     }
 

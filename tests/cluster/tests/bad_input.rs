@@ -237,7 +237,7 @@ async fn requests_that_contradict_themselves_are_refused() {
     // A gRPC deadline that is over when the request arrives.
     let mut late = tonic::Request::new(get_request(key("", "kept")));
     late.metadata_mut().insert("grpc-timeout", "0n".parse().unwrap());
-    let channel = connect(&client.addresses()[0]).await.unwrap();
+    let channel = connect(&client.addresses()[0], client.credentials()).await.unwrap();
     let status = kv_client(channel).get(late).await.expect_err("no time, no answer");
     assert!(matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled), "{status:?}");
 

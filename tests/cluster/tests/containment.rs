@@ -2,12 +2,11 @@
 //! nothing.
 
 use crate::plugins_life::{WAYS, ask, built, done, install, refusal, settled_by, shown, versions};
-use mks_client::{Client, Retry, key, put_request};
+use mks_client::{Channel, Client, Retry, key, put_request};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Durability, InstallPluginRequest};
 use mks_tests_cluster::{Cluster, Load, TextClient as _, skipped};
 use std::time::Duration;
-use tonic::transport::Channel;
 
 /// What a client sends who says that it were little, MiB.
 const FLOOD_MIB: usize = 200;

@@ -1,6 +1,6 @@
 //! Data types: operations through all nodes at once count once each, whatever dies meanwhile.
 
-use mks_client::{Client, Error, Retry, delete_request, get_request, key, put_request};
+use mks_client::{Channel, Client, Error, Retry, delete_request, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, KeyspaceDefinition, ViewRequest, WriteOptions};
 use mks_tests_cluster::{Cluster, mks_at};
@@ -8,7 +8,6 @@ use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::Code;
-use tonic::transport::Channel;
 
 /// Of operations.
 const DEADLINE: Duration = Duration::from_secs(2);

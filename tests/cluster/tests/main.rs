@@ -44,6 +44,7 @@ mod rolling;
 mod routing;
 mod scaling;
 mod scrub;
+mod security;
 mod session;
 mod session_tokens;
 mod settling;

@@ -2,14 +2,13 @@
 //! comparisons of owners.
 
 use crate::session::{burst, operation};
-use mks_client::{Client, Retry, get_request, key};
+use mks_client::{Channel, Client, Retry, get_request, key};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Outcome;
 use mks_proto::v1::{BatchItem, BatchRequest, GetRequest, ReadOptions, RingRequest};
 use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, metric, metric_sum, mks, mks_repair, text};
 use std::time::Duration;
-use tonic::transport::Channel;
 
 const KEYS: usize = 500;
 /// Keys that change while a node is away, in the tests of many. `MKS_MENDING_KEYS=100000` is the full measure.

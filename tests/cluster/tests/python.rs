@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 const PACKAGES: [&str; 5] = ["grpcio", "grpcio-tools", "grpcio-reflection", "googleapis-common-protos", "requests"];
 
 /// Runs one of the scripts in `python/`. It must end with the word "fine".
-fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
+pub(crate) fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
     prints(test, cluster, &Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script), arguments, "fine");
 }
 

@@ -1,11 +1,10 @@
 //! Conflicts are settled by WebAssembly components, and each keyspace has its own.
 
-use mks_client::{Retry, get_request, key, put_request};
+use mks_client::{Channel, Retry, get_request, key, put_request};
 use mks_proto::v1::ListKeyspacesRequest;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_tests_cluster::{Cluster, TextClient as _, definition, metric_sum};
 use tonic::Code;
-use tonic::transport::Channel;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_write_wins_by_default_and_the_first_where_a_keyspace_says_so() {

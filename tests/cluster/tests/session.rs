@@ -1,6 +1,6 @@
 //! `Kv.Session`: many operations under way on one stream, answered out of order.
 
-use mks_client::{Client, connect, get_request, key, kv_client, put_request};
+use mks_client::{Channel, Client, connect, get_request, key, kv_client, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Outcome;
@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 async fn kv(client: &Client) -> KvClient<Channel> {
-    kv_client(connect(&client.addresses()[0]).await.unwrap())
+    kv_client(connect(&client.addresses()[0], client.credentials()).await.unwrap())
 }
 
 /// Sends `operations` in one burst, ends the stream, and returns every result by its id.

@@ -6,8 +6,9 @@
 use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_binary, mks_patiently, run};
 use std::path::Path;
 
-/// The commands of a page, each with the output that the page shows.
-fn examples(page: &str) -> Vec<(String, String)> {
+/// The commands of a page of `docs/`, each with the output that the page shows.
+pub(crate) fn examples(page: &str) -> Vec<(String, String)> {
+    let page = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap();
     let mut examples: Vec<(String, String)> = Vec::new();
     let mut is_console = false;
     for line in page.lines() {
@@ -133,19 +134,23 @@ async fn follow(cluster: &mut Cluster, command: &str) -> (i32, String) {
     (0, String::new())
 }
 
+/// A command prints what its page shows. If that shows nothing, the command succeeds.
+pub(crate) fn assert_as_shown(command: &str, shown: &str, status: i32, printed: &str) {
+    if shown.is_empty() {
+        assert_eq!(status, 0, "{command}\n{printed}");
+    } else {
+        assert!(fits(shown.trim(), printed.trim()), "{command}\n{printed}\nThe page shows:\n{shown}");
+    }
+}
+
 /// Does what a page of `docs/` says.
 async fn read(cluster: &mut Cluster, page: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page);
-    let examples = examples(&std::fs::read_to_string(path).expect("the page exists"));
+    let examples = examples(page);
     assert!(!examples.is_empty(), "{page} has commands");
     let mut before = String::new();
     for (command, shown) in examples {
         let (status, printed) = follow(cluster, &completed(&command, &before)).await;
-        if shown.is_empty() {
-            assert_eq!(status, 0, "{page}: $ {command}\n{printed}");
-        } else {
-            assert!(fits(shown.trim(), printed.trim()), "{page}: $ {command}\n{printed}\nThe page shows:\n{shown}");
-        }
+        assert_as_shown(&format!("{page}: $ {command}"), &shown, status, &printed);
         before += &printed;
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::kills::records;
 use crate::plugins_life::{ask, built, done, install, settled_by};
-use mks_client::{Client, Retry, get_request, key, put_request};
+use mks_client::{Channel, Client, Retry, get_request, key, put_request};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
     GetRequest, ListKeyspacesRequest, ListPluginsRequest, Plugin, PutRequest, ReadOptions, WriteOptions,
@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use tonic::transport::Channel;
 
 /// How often nodes are killed; `MKS_UPGRADE_ROUNDS` says otherwise.
 const ROUNDS: usize = 8;

@@ -179,6 +179,10 @@ async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> R
     let mut tried = 1;
     loop {
         match client.batch(request.clone()).await.and_then(|answer| answer.results.into_iter().map(failure).collect()) {
+            Err(error) if error.is_rate_limited() => {
+                sleep(AGAIN).await;
+                continue;
+            }
             Err(error) if error.is_transient() && tried < TRIES => sleep(AGAIN * tried).await,
             done => return done,
         }

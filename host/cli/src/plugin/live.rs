@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::stream;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_logic::port::Role;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::alter_plugin_request::Change;
@@ -24,7 +24,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 type Admin = AdminClient<Channel>;
 

@@ -8,13 +8,12 @@ use crate::units;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use mks_client::{Client, Retry};
+use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{AlterPluginRequest, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use tonic::transport::Channel;
 
 /// `mks plugin shadow`
 #[derive(Clone, Debug, Args)]

@@ -5,6 +5,7 @@
 
 use super::releases;
 use mks::gossip::seal::Opener;
+use mks::keys::ClusterKeys;
 use mks::peer::convert::{from_wire, to_wire};
 use mks_logic::id::NodeId;
 use mks_proto::v1::PeerMessage;
@@ -55,7 +56,7 @@ fn gossip_of_a_release_is_opened() {
         for hex in lines(&text, "gossip") {
             let mut datagram = bytes(hex);
             // One for each: they are in no order, and an opener refuses what is old.
-            let mut opener = Opener::new(&key, NodeId(99), cluster);
+            let mut opener = Opener::new(&ClusterKeys::from(key), NodeId(99), cluster);
             let opened = opener.open(&mut datagram).unwrap_or_else(|reason| panic!("{reason:?}: {hex}"));
             senders.insert(opened.from);
         }

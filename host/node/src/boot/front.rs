@@ -6,10 +6,12 @@ use super::{CALLS_MAX, OPERATORS_MAX};
 use crate::config::Config;
 use crate::epoch_log::{EpochLog, LogStatus, ProposeError};
 use crate::handle::{Call, Handle, OperatorCall, PumpView};
+use crate::keys::ClusterKeys;
 use crate::metrics::{Metrics, disk_faults, shadow_samples};
 use crate::net::{Intake, Stopping};
 use crate::pace::Scans;
 use crate::plugins::Plugins;
+use crate::security::Security;
 use crate::token::Tokens;
 use crate::{grpc, http};
 use anyhow::Context as _;
@@ -61,7 +63,7 @@ impl Front {
     /// Serves from now on.
     pub(super) fn open(
         config: &Config,
-        key: &[u8; 32],
+        (key, security): (&ClusterKeys, &Arc<Security>),
         (metrics, plugins, opened): (&Arc<Metrics>, &Arc<Plugins>, &Opened),
         (grpc, http): (TcpListener, TcpListener),
     ) -> (Self, Asked) {
@@ -74,6 +76,8 @@ impl Front {
         let state = Arc::new(ArcSwap::from_pointee(State::default()));
         let (seen, shadows) = (Arc::clone(&state), Arc::clone(plugins.shadows()));
         metrics.register(Box::new(move || shadow_samples(&shadows, &seen.load())));
+        let seen = Arc::clone(security);
+        metrics.register(Box::new(move || seen.samples()));
         let log = Arc::<LateLog>::default();
         let handle = Handle {
             node: config.node.id,
@@ -91,6 +95,7 @@ impl Front {
             builtin: Arc::new(builtin.collect()),
             plugins: Arc::clone(plugins),
             tokens: Arc::new(Tokens::new(key)),
+            security: Arc::clone(security),
             calls,
             operators,
             opening: Arc::default(),
@@ -104,6 +109,7 @@ impl Front {
 
     /// The epoch log runs.
     pub(super) fn log_runs(&self, log: Arc<dyn EpochLog>) {
+        self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());
         self.log.0.get_or_init(|| log);
     }

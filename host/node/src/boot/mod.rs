@@ -5,6 +5,7 @@
 //! nobody asks; then the pump, so that what was answered is written; then the epoch log.
 
 mod front;
+mod signals;
 mod storage;
 
 use crate::clock::{NodeClock, wall_ms};
@@ -15,11 +16,13 @@ use crate::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing}
 use crate::event::Event;
 use crate::gossip;
 use crate::handle::{Handle, Opening};
+use crate::keys::ClusterKeys;
 use crate::metrics::Metrics;
 use crate::net::{self, Stopping};
 use crate::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
 use crate::plugins::{self, Plugins};
 use crate::pump::{self, Ended, PumpParts};
+use crate::security::Security;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use front::{Asked, Front};
@@ -31,6 +34,7 @@ use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::{ResolverHash, Store, StoreError};
 use mks_logic::scrub;
 use mks_sandbox::Sandbox;
+use signals::{OtherSignals, stop_at_signal};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -71,10 +75,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tracing::debug!(files, "limit of open files");
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
-    tasks.spawn(other_signals()?);
-    tasks.spawn(signals(stop.clone()));
+    let other_signals = OtherSignals::listen()?;
+    tasks.spawn(stop_at_signal(stop.clone()));
     let _lock = lock(&config.node.data_dir)?;
-    let key = *config.cluster_key()?.bytes();
+    let key = ClusterKeys { own: *config.cluster_key()?.bytes(), second: config.second_key()? };
+    let security = Security::open(config.node.id, config.security_settings(), &key)?;
+    tasks.spawn(other_signals.serve(Arc::clone(&security)));
+    tasks.spawn(Arc::clone(&security).watch_files());
     let metrics = Metrics::new();
     let (sandbox, plugins) = storage::sandbox(&config, &metrics)?;
     let Some(opened) = storage::open(&config, &sandbox, &metrics, stopped.clone()).await? else {
@@ -82,9 +89,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let sockets = Sockets::bind(&config).await?;
     let Sockets { client, peer, http, gossip, addresses } = sockets;
-    let trust = Trust::new(config.node.id, &key);
+    let trust = Trust::new(config.node.id, &key, Arc::clone(&security));
     let log_store = Arc::new(PatientStore::new(Arc::clone(&opened.store)));
-    let (mut front, asked) = Front::open(&config, &key, (&metrics, &plugins, &opened), (client, http));
+    let (mut front, asked) = Front::open(&config, (&key, &security), (&metrics, &plugins, &opened), (client, http));
     let mut stops = stopped.clone();
     let log = tokio::select! {
         log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, &trust)) => log?,
@@ -100,6 +107,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let booted = Booted { config, key, metrics, sandbox, plugins, opened, trust, log, log_store, stop, stopped };
     let ended = booted.serve((peer, gossip), (front, asked), &mut tasks).await;
     tasks.shutdown().await;
+    security.close().await;
     ended
 }
 
@@ -149,6 +157,7 @@ fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, t
         resolver: (DEFAULT_RESOLVER.to_owned(), builtin(DEFAULT_RESOLVER)),
         epoch_period: Duration::from_secs(config.cluster.epoch_period_s),
         auto_accept: config.cluster.join_policy == JoinPolicy::Auto,
+        users: config.security.users,
         timing: Timing::default(),
         level: LEVEL,
     }
@@ -162,7 +171,7 @@ fn builtin(name: &str) -> ResolverHash {
 /// A node whose log runs.
 struct Booted {
     config: Config,
-    key: [u8; 32],
+    key: ClusterKeys,
     metrics: Arc<Metrics>,
     sandbox: Arc<Sandbox>,
     plugins: Arc<Plugins>,
@@ -382,39 +391,6 @@ impl ControlPlane for Control {
     fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move { self.0.serve(&from.to_string(), kind, body).await.map_err(|error| error.to_string()) })
     }
-}
-
-/// Says stop at the first SIGTERM or SIGINT.
-async fn signals(stop: watch::Sender<bool>) {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
-        tracing::error!("can't listen for signals: SIGTERM will end this node before its requests are finished");
-        return;
-    };
-    tokio::select! {
-        _ = term.recv() => tracing::info!("SIGTERM"),
-        _ = int.recv() => tracing::info!("SIGINT"),
-    }
-    let _ = stop.send(true);
-}
-
-/// Keeps signals from ending the node that would do so by default: `logrotate` sends them to programs whose log it has
-/// moved, and a terminal that is closed sends SIGHUP. They count from this call on, not from the first poll.
-fn other_signals() -> std::io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut hangup = signal(SignalKind::hangup())?;
-    let mut first = signal(SignalKind::user_defined1())?;
-    let mut second = signal(SignalKind::user_defined2())?;
-    Ok(async move {
-        loop {
-            let name = tokio::select! {
-                _ = hangup.recv() => "SIGHUP",
-                _ = first.recv() => "SIGUSR1",
-                _ = second.recv() => "SIGUSR2",
-            };
-            tracing::info!("{name} changes nothing; restart the node to apply a changed configuration");
-        }
-    })
 }
 
 /// Entries of the epoch log that the logic wants and that wait for a leader.

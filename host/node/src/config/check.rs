@@ -27,6 +27,7 @@ impl Config {
         self.check_node(&mut out);
         self.check_listen(&mut out);
         self.check_cluster(&mut out);
+        self.check_security(&mut out);
         self.check_storage(&mut out);
         check_limits(&self.limits, &mut out);
         self.check_rest(&mut out);
@@ -213,7 +214,7 @@ fn check_sync(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.scrub_bytes_per_second"], limits.scrub_bytes_per_second, 0, 1 << 40);
 }
 
-fn in_range(out: &mut Vec<Complaint>, fields: &'static [&'static str], value: u64, min: u64, max: u64) {
+pub(super) fn in_range(out: &mut Vec<Complaint>, fields: &'static [&'static str], value: u64, min: u64, max: u64) {
     if value < min {
         out.push((fields, format!("is {value}, the least is {min}")));
     } else if value > max {

@@ -32,6 +32,12 @@ impl Config {
             Err(KeyError::Missing) => out.push((KEY, format!("is missing: {}", KeyError::Missing))),
             Err(error) => out.push((KEY, format!("can't be used: {error}"))),
         }
+        if let Err(error) = self.second_key() {
+            out.push((&["cluster.second_key_file"], format!("can't be used: {error}")));
+        }
+        if let Err(error) = self.tls.load(self.node.id) {
+            out.push((&["tls", "tls.cert"], format!("can't be used: {error}")));
+        }
         let storage = &self.storage;
         let places: [(&'static [&'static str], &[Link]); 3] = [
             (&["storage.adapter"], &storage.adapter.0),

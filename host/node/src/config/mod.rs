@@ -8,12 +8,14 @@ mod address;
 mod check;
 mod files;
 mod secret;
+mod security;
 mod source;
 
 pub use adapter::{Adapter, AdapterChain, Link};
 pub use secret::{ClusterKey, KeyError, read_key};
 pub use source::{ConfigError, Flag, Problem, RENAMED, Sources};
 
+use crate::security::settings::{Audit, Policy, Tls};
 use mks_logic::cluster::Addresses;
 use mks_logic::id::NodeId;
 use mks_logic::limits::Limits;
@@ -37,6 +39,12 @@ pub struct Config {
     pub listen: Listen,
     /// The cluster it belongs to.
     pub cluster: Cluster,
+    /// Its certificates.
+    pub tls: Tls,
+    /// Whom it serves.
+    pub security: Policy,
+    /// Its audit log.
+    pub audit: Audit,
     /// Its storage engine.
     pub storage: Storage,
     /// Its bounds.
@@ -151,6 +159,8 @@ pub struct Cluster {
     pub key_file: Option<PathBuf>,
     /// The key itself, 32 bytes as 64 hex digits or as base64. Better kept in a file.
     pub key: Option<ClusterKey>,
+    /// A second key that the node accepts and never signs with, while the key is rotated.
+    pub second_key_file: Option<PathBuf>,
     /// Found a new cluster if the data directory is empty. On exactly one node.
     pub bootstrap: bool,
     /// Peer addresses (`host:port`) of some members; any one that answers will do. Beside `bootstrap`: who is asked
@@ -183,6 +193,7 @@ impl Default for Cluster {
         Self {
             key_file: None,
             key: None,
+            second_key_file: None,
             bootstrap: false,
             join: Vec::new(),
             expect: 1,

@@ -159,6 +159,11 @@ impl Config {
         Ok(key)
     }
 
+    /// The key in `cluster.second_key_file`.
+    pub(crate) fn second_key(&self) -> Result<Option<[u8; 32]>, KeyError> {
+        self.cluster.second_key_file.as_deref().map(read_key).transpose()
+    }
+
     /// The key as far as there is one; `None` for a founder that makes it at its first start.
     pub(super) fn existing_key(&self) -> Result<Option<ClusterKey>, KeyError> {
         if let Some(key) = &self.cluster.key {

@@ -88,7 +88,8 @@ async fn raise(core: &Core, entry: Entry) {
 
 /// Says which members hold the level back, once for each set of them.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    if state.ring.is_none() {
+    // A cluster with users waits for its level before it forms.
+    if state.ring.is_none() && !core.options.users {
         return;
     }
     let behind = |node: NodeId| match releases.get(&node) {

@@ -65,6 +65,8 @@ pub struct Options {
     pub epoch_period: Duration,
     /// While this node leads, whoever joins a formed cluster is accepted at once.
     pub auto_accept: bool,
+    /// A cluster that this node forms enforces rights before it serves.
+    pub users: bool,
     /// Raft's clockwork.
     pub timing: Timing,
     /// The highest level that this release supports: [`mks_logic::cluster::LEVEL`], or less in tests of older releases.

@@ -8,7 +8,8 @@
 use super::contact::Contact;
 use super::raft_log::{Core, changed, has_majority};
 use crate::clock::wall_ms;
-use mks_logic::cluster::{Entry, Member, Standing, State, Wish};
+use mks_logic::cluster::access::{AccessChange, Credential};
+use mks_logic::cluster::{ACCESS_LEVEL, Entry, Member, Standing, State, Wish};
 use mks_logic::id::{Epoch, NodeId};
 use openraft::{BasicNode, ChangeMembers, Membership, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +113,10 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Seen) -> Option<Entr
         if state.level < options.level && complete.elapsed() < LEVEL_WAIT {
             return None;
         }
+        if options.users && state.access.revision == 0 {
+            let entry = Entry::Access { author: Credential::Root, change: Box::new(AccessChange::Initialize) };
+            return (state.level >= ACCESS_LEVEL).then_some(entry);
+        }
         let state = Arc::clone(state);
         return tokio::task::spawn_blocking(move || state.form_entry()).await.ok()?;
     }
@@ -129,6 +134,7 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Seen) -> Option<Entr
 async fn propose(core: &Core, entry: Entry) {
     let what = match &entry {
         Entry::Found { .. } => "creating the cluster",
+        Entry::Access { .. } => "turning on access control",
         Entry::Form { .. } => "forming the ring",
         Entry::Change { .. } => "accepting a node that has joined",
         Entry::Begin { .. } => "starting to move partitions",

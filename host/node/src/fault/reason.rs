@@ -144,7 +144,7 @@ reasons! {
     /// A token is damaged, or belongs to another range, scan, watch or cluster.
     BadToken = "BAD_TOKEN", InvalidArgument, BAD_REQUEST, No,
         "Repeat the request without the token, or with the last one of the same range, scan, watch or session.";
-    /// Too many owners run a release that does not know the request.
+    /// Too many nodes run a release that does not know the request.
     NotUpgraded = "NOT_UPGRADED", FailedPrecondition, NOT_IMPLEMENTED, No,
         "Upgrade the nodes that the message names.", from(OpError::NotUpgraded { .. });
     /// A delete in a causal keyspace needs the context of a read.
@@ -209,6 +209,18 @@ reasons! {
     Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
         from(OpError::Type { error: TypeError::Quarantined(_) });
+    /// The port takes this request only over TLS.
+    TlsRequired = "TLS_REQUIRED", Unauthenticated, BAD_REQUEST, No,
+        "Use `https://`, or give the client the CA certificate.";
+    /// The credential is missing, wrong, expired or revoked.
+    Unauthenticated = "UNAUTHENTICATED", Unauthenticated, UNAUTHORIZED, No,
+        "Run `mks login`, or use a valid token or certificate.";
+    /// The user lacks the right. This is also the answer if the keyspace does not exist.
+    Forbidden = "FORBIDDEN", PermissionDenied, FORBIDDEN, No,
+        "`mks whoami` shows the grants; `mks role grant` adds one.";
+    /// The user is above a rate limit of this node, or has failed to log in too often.
+    RateLimited = "RATE_LIMITED", ResourceExhausted, TOO_MANY_REQUESTS, Yes,
+        "Send less, or raise the limit with `mks user alter`.";
     /// A bug, here or in another node, or a disk that did not take a plugin.
     Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, Look,
         "Look at the log of the node.";

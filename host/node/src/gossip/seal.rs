@@ -10,6 +10,7 @@
 //! - A receiver takes each sequence number once. What is replayed to a receiver that restarted since, or to another
 //!   node, names a receiver that is not there: the membership drops it by the incarnation inside the payload.
 
+use crate::keys::ClusterKeys;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
 use mks_logic::id::{Incarnation, NodeId};
@@ -183,7 +184,8 @@ impl Sealer {
 
 /// Opens what others sealed.
 pub struct Opener {
-    cipher: XChaCha20Poly1305,
+    /// One for each accepted key.
+    ciphers: Vec<XChaCha20Poly1305>,
     me: NodeId,
     cluster: [u8; 8],
     senders: BTreeMap<NodeId, Heard>,
@@ -207,14 +209,15 @@ pub struct Opened<'a> {
 }
 
 impl Opener {
-    /// Takes what others of the same `key` and `cluster` say; `me` is not one of them.
+    /// Takes what others of the same key and `cluster` say; `me` is not one of them.
     #[must_use]
-    pub fn new(key: &[u8; 32], me: NodeId, cluster: u128) -> Self {
-        Self { cipher: cipher(key, cluster), me, cluster: cluster_prefix(cluster), senders: BTreeMap::new() }
+    pub fn new(keys: &ClusterKeys, me: NodeId, cluster: u128) -> Self {
+        let ciphers = keys.accepted().map(|key| cipher(key, cluster)).collect();
+        Self { ciphers, me, cluster: cluster_prefix(cluster), senders: BTreeMap::new() }
     }
 
     /// Opens a datagram in place. Whatever is not sealed right costs at most one authentication of
-    /// [`SEALED_BYTES_MAX`] bytes, and leaves no trace.
+    /// [`SEALED_BYTES_MAX`] bytes for each key, and leaves no trace.
     ///
     /// # Errors
     /// [`DropReason`], and nothing changed but the bytes.
@@ -230,9 +233,11 @@ impl Opener {
         let (payload, tag) = sealed.split_at_mut(sealed.len() - TAG);
         // Not a panic on any input: the tail was split off at exactly TAG bytes.
         let tag = Tag::try_from(&*tag).map_err(|_| DropReason::TooShort)?;
-        self.cipher
-            .decrypt_inout_detached(&nonce(header), header, (&mut *payload).into(), &tag)
-            .map_err(|_| DropReason::Forged)?;
+        // A cipher with the wrong key leaves the payload as it is.
+        self.ciphers
+            .iter()
+            .find_map(|cipher| cipher.decrypt_inout_detached(&nonce(header), header, (&mut *payload).into(), &tag).ok())
+            .ok_or(DropReason::Forged)?;
         // Only now the claim is a fact, and may be remembered.
         let heard = self.senders.entry(claim.from).or_insert_with(|| Heard::new(&claim));
         if heard.incarnation < claim.incarnation {
@@ -354,7 +359,7 @@ mod tests {
     }
 
     fn opener() -> Opener {
-        Opener::new(&KEY, NodeId(2), CLUSTER_ID)
+        Opener::new(&KEY.into(), NodeId(2), CLUSTER_ID)
     }
 
     fn seal(sealer: &Sealer, incarnation: u64, data: &[u8]) -> Vec<u8> {

@@ -5,25 +5,26 @@ mod drop;
 mod members;
 mod moves;
 mod plugins;
+mod rights;
 mod scrub;
 mod shadows;
 mod store;
 
 use super::convert::{Checker, durability};
-use crate::clock::wall_ms;
-use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::metrics::{Surface, resident_bytes};
+use crate::security::{Action, Caller};
 use crate::status;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::cluster::{Applied, Copies, Entry, Keyspace, Plugin, Refusal, State, Tables};
+use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Plugin, State, Tables};
 use mks_logic::event::HintCount;
 use mks_logic::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::node::SyncFigures;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::ring::{RING_WIDTH_MAX, Ring};
 use mks_proto::v1::admin_server::Admin;
+use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
     self, AlterKeyspaceRequest, AlterPluginRequest, AlterPluginResponse, ChangeMembersRequest, ChangePlan,
     CreateKeyspaceRequest, DropKeyspaceRequest, EpochsRequest, EpochsResponse, InstallPluginProgress,
@@ -32,6 +33,7 @@ use mks_proto::v1::{
     MovesResponse, PlanChangeRequest, RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest,
     RingRange, RingRequest, RingResponse, ScrubProgress, ScrubRequest, SealStatus, StatusRequest, StatusResponse,
 };
+use rights::{Sign, administers, hide_samples, name_of, signed, visible_status};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
@@ -43,8 +45,6 @@ const RESOLVER_DEFAULT: &str = "lww";
 const KEEP_SIBLINGS: &str = "keep-siblings";
 /// How often a repair says how far it is: the pump says it as often.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
-/// Metadata in which a client says who asks.
-const WHO: &str = "mks-who";
 
 /// The service on one node.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl AdminService {
     async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, request) = signed(request);
         let keyspace = self.new_keyspace(named(request.keyspace)?)?;
-        match self.propose(sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })).await? {
+        match self.propose(sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?).await? {
             Applied::Keyspace(id) => {
                 self.handle.plugins.prepare(&keyspace).await;
                 Ok(self.keyspace_response(id, &keyspace, keyspace.copies()))
@@ -246,13 +246,17 @@ impl AdminService {
         self.handle.repair(partition).await.ok_or_else(too_many)
     }
 
-    fn ring(&self, request: RingRequest) -> Result<RingResponse, Fault> {
+    fn ring(&self, caller: &Caller, request: RingRequest) -> Result<RingResponse, Fault> {
         let state = self.state();
         let ring = ring(&state)?;
         let (ranges, partition) = match request.key {
             None => (ranges(&state, ring), None),
             Some(key) => {
-                let (key, _) = Checker::new(&self.handle.limits, &state, &self.handle.tokens).key(Some(key))?;
+                let latest = caller.state();
+                let name = if key.keyspace.is_empty() { DEFAULT_KEYSPACE } else { &key.keyspace };
+                let permit = Some(caller.permit(&latest)).filter(|permit| !permit.shows_keyspace(name));
+                let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, permit.as_ref());
+                let (key, _) = checker.key(Action::LOCATE, Some(key))?;
                 let partition = key.place(state.partition_bits).partition;
                 let number = u32::from(partition.0);
                 (vec![range(partition, state.tables(partition, key.keyspace))], Some(number))
@@ -333,11 +337,11 @@ impl Admin for AdminService {
         Ok(Response::new(scrub::progress(self.handle.clone(), before)))
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let handle = &self.handle;
         let (state, view) = (self.state(), handle.view.load_full());
         let not_ready = status::not_ready(handle);
-        Ok(Response::new(StatusResponse {
+        let status = StatusResponse {
             node: handle.node.0,
             incarnation: view.incarnation.0,
             cluster: format!("{:032x}", state.cluster),
@@ -353,7 +357,8 @@ impl Admin for AdminService {
             resident_bytes: resident_bytes(),
             scrub: Some(scrub::status(&view.scrub)),
             seals: Some(self.seals(&state)),
-        }))
+        };
+        Ok(Response::new(visible_status(&*Caller::of(&request)?, status)))
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
@@ -361,7 +366,7 @@ impl Admin for AdminService {
     }
 
     async fn ring(&self, request: Request<RingRequest>) -> Result<Response<RingResponse>, Status> {
-        self.answer(self.ring(request.into_inner()))
+        self.answer(self.ring(&*Caller::of(&request)?, request.into_inner()))
     }
 
     async fn plan_change(&self, request: Request<PlanChangeRequest>) -> Result<Response<ChangePlan>, Status> {
@@ -384,29 +389,35 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.create(request).await)
     }
 
     async fn list_keyspaces(
         &self,
-        _: Request<ListKeyspacesRequest>,
+        request: Request<ListKeyspacesRequest>,
     ) -> Result<Response<ListKeyspacesResponse>, Status> {
         let state = self.state();
         let response = |(id, keyspace): (&KeyspaceId, &Keyspace)| {
             let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
             keyspace_response(*id, (keyspace, wanted), state.epoch.0)
         };
-        Ok(Response::new(ListKeyspacesResponse { keyspaces: state.keyspaces.iter().map(response).collect() }))
+        let (caller, latest) = (Caller::of(&request)?, self.agreed());
+        let permit = caller.permit(&latest);
+        let visible = state.keyspaces.iter().filter(|(_, keyspace)| permit.shows_keyspace(&keyspace.name));
+        Ok(Response::new(ListKeyspacesResponse { keyspaces: visible.map(response).collect() }))
     }
 
     async fn alter_keyspace(
         &self,
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.alter(request).await)
     }
 
     async fn drop_keyspace(&self, request: Request<DropKeyspaceRequest>) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, &request.get_ref().keyspace)?;
         self.answer(self.drop_one(request).await)
     }
 
@@ -414,6 +425,7 @@ impl Admin for AdminService {
         &self,
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.plan_copies(request.into_inner()).await)
     }
 
@@ -421,13 +433,22 @@ impl Admin for AdminService {
         &self,
         request: Request<Streaming<InstallPluginRequest>>,
     ) -> Result<Response<Self::InstallPluginStream>, Status> {
-        let (sign, pieces) = signed(request);
+        let (caller, (sign, pieces)) = (Caller::of(&request)?, signed(request));
         let hash = self.answer(self.install(pieces, sign).await)?.into_inner();
-        Ok(Response::new(plugins::progress(self.handle.clone(), hash)))
+        let progress = plugins::progress(self.handle.clone(), hash).map(move |mut progress| {
+            hide_samples(&caller, progress.iter_mut().flat_map(|progress| &mut progress.plugin));
+            progress
+        });
+        Ok(Response::new(progress.boxed()))
     }
 
-    async fn list_plugins(&self, _: Request<ListPluginsRequest>) -> Result<Response<ListPluginsResponse>, Status> {
-        Ok(Response::new(self.list_of_plugins().await))
+    async fn list_plugins(
+        &self,
+        request: Request<ListPluginsRequest>,
+    ) -> Result<Response<ListPluginsResponse>, Status> {
+        let mut list = self.list_of_plugins().await;
+        hide_samples(&*Caller::of(&request)?, &mut list.plugins);
+        Ok(Response::new(list))
     }
 
     async fn remove_plugin(
@@ -442,48 +463,14 @@ impl Admin for AdminService {
         &self,
         request: Request<AlterPluginRequest>,
     ) -> Result<Response<AlterPluginResponse>, Status> {
-        let (sign, request) = signed(request);
-        self.answer(self.alter_plugin_entry(request, sign).await)
+        if let Some(Change::Shadow(keyspace) | Change::ShadowOff(keyspace)) = &request.get_ref().change {
+            administers(&request, keyspace)?;
+        }
+        let (caller, (sign, request)) = (Caller::of(&request)?, signed(request));
+        let mut altered = self.answer(self.alter_plugin_entry(request, sign).await)?;
+        hide_samples(&caller, &mut altered.get_mut().plugin);
+        Ok(altered)
     }
-}
-
-impl From<Refusal> for Fault {
-    fn from(refusal: Refusal) -> Self {
-        let reason = match &refusal {
-            Refusal::Order(_) => Reason::Forming,
-            Refusal::IdTaken { .. } | Refusal::Superseded { .. } | Refusal::RolledBack { .. } | Refusal::Invalid(_) => {
-                Reason::Invalid
-            }
-            Refusal::NodeUnknown { .. } | Refusal::Removed { .. } => Reason::UnknownNode,
-            Refusal::Stale { .. } => Reason::StalePlan,
-            Refusal::KeyspaceExists(_) => Reason::Exists,
-            Refusal::KeyspaceUnknown(_) => Reason::UnknownKeyspace,
-            Refusal::PluginUnknown(_) => Reason::UnknownPlugin,
-            Refusal::PluginExists { .. } => Reason::Exists,
-            Refusal::PluginUsed { .. } => Reason::PluginUsed,
-            Refusal::PluginNotArmed { .. } => Reason::NotArmed,
-            Refusal::PluginQuarantined { .. } => Reason::Quarantined,
-            Refusal::Forbidden => Reason::Invalid,
-        };
-        Self::new(reason, refusal.to_string())
-    }
-}
-
-impl From<ProposeError> for Fault {
-    fn from(error: ProposeError) -> Self {
-        let reason = match error {
-            ProposeError::Refused(refusal) => return refusal.into(),
-            ProposeError::NoLeader { .. } => Reason::NoLeader,
-            ProposeError::Timeout => Reason::Unconfirmed,
-        };
-        Self::new(reason, error.to_string())
-    }
-}
-
-/// What a request says, and how an entry is signed with whoever asks.
-fn signed<T>(request: Request<T>) -> (impl Fn(Entry) -> Entry, T) {
-    let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
-    (move |entry: Entry| entry.signed(who.clone(), wall_ms()), request.into_inner())
 }
 
 fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDefinition, Fault> {

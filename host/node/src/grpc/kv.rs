@@ -7,6 +7,7 @@ use crate::handle::Handle;
 use crate::metrics::Surface;
 use crate::net::{Refused, Stopping, Unread};
 use crate::scan::{Scan, Step};
+use crate::security::Caller;
 use crate::token::Seals;
 use crate::watch;
 use futures_util::StreamExt as _;
@@ -46,24 +47,25 @@ impl KvService {
         request: Request<M>,
         check: impl FnOnce(Checker<'_>, M) -> Result<event::Request, Fault>,
     ) -> Result<(event::Reply, Seals), Fault> {
-        let (handle, unread) = (&self.handle, self.unread(&request));
+        let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
         // Clients with a retry policy add it from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
         let timeout = timeout_of(request.metadata());
-        let mut request = self.check(|checker| check(checker.within(timeout?), request.into_inner()))?;
+        let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
         request.retried |= retried;
         request.connection = unread.connection(handle.node);
         let seals = handle.seals(&request);
         let reply = handle.call(request).await;
+        caller.charge(&reply);
         // Whether there is room: the answer itself takes it, and is made before another call has a turn.
         drop(unread.hold(&reply)?);
         Ok((reply, seals))
     }
 
     /// Checks a message, and counts it if it is malformed.
-    fn check<T>(&self, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+    fn check<T>(&self, caller: &Caller, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
         let handle = &self.handle;
-        check(Checker::new(&handle.limits, &handle.state.load(), &handle.tokens)).inspect_err(|fault| {
+        convert::check(handle, caller, check).inspect_err(|fault| {
             if fault.reason.blames_input() {
                 handle.metrics.malformed(Surface::Grpc);
             }
@@ -119,9 +121,10 @@ impl Kv for KvService {
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
-        let walk = self.check(|checker| checker.scan(request.into_inner()))?;
+        let caller = Caller::of(&request)?;
+        let walk = self.check(&caller, |checker| checker.scan(request.into_inner()))?;
         let partitions = walk.partitions.len() as u32;
-        let steps = Scan::begin(&self.handle, walk)?.stream(self.stopping.clone());
+        let steps = Scan::begin(&self.handle, walk)?.stream(caller, self.stopping.clone());
         let response = move |(Step { found, count, next, partitions_left }, seals)| {
             let items = convert::items(found, &seals);
             ScanResponse { items, count, next, partitions, partitions_left }
@@ -130,8 +133,9 @@ impl Kv for KvService {
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let polls = self.check(|checker| checker.watch(request.into_inner()))?;
-        let notices = watch::start(&self.handle, polls, self.stopping.clone())?;
+        let caller = Caller::of(&request)?;
+        let polls = self.check(&caller, |checker| checker.watch(request.into_inner()))?;
+        let notices = watch::start(&self.handle, caller, polls, self.stopping.clone())?;
         Ok(Response::new(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
     }
 
@@ -139,6 +143,6 @@ impl Kv for KvService {
         let unread = self.unread(&request);
         let refused = request.extensions().get::<Arc<Refused>>().cloned().unwrap_or_default();
         let (handle, stopping) = (self.handle.clone(), self.stopping.clone());
-        Ok(Response::new(Session::new(handle, request.into_inner(), refused, stopping, unread)))
+        Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
     }
 }

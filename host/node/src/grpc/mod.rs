@@ -1,8 +1,10 @@
-//! The gRPC surface: `mks.v1.Kv` and `mks.v1.Admin`, server reflection, and the standard health service.
+//! The gRPC surface: `Kv`, `Admin` and `Access` of `mks.v1`, server reflection, and the standard health service.
 
+mod access;
 mod admin;
 pub mod convert;
 mod kv;
+mod refusal;
 mod session;
 
 pub use session::SESSION_WINDOW;
@@ -11,9 +13,11 @@ use crate::handle::Handle;
 use crate::metrics::Surface;
 use crate::net::{CallLimits, Stopping, serve_routes};
 use crate::status;
+use access::AccessService;
 use admin::AdminService;
 use anyhow::Context;
 use kv::KvService;
+use mks_proto::v1::access_server::AccessServer;
 use mks_proto::v1::admin_server::AdminServer;
 use mks_proto::v1::kv_server::KvServer;
 use std::future::Future;
@@ -28,7 +32,9 @@ use tonic_health::server::HealthReporter;
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
 
 /// The names that the health service knows; the empty one means the whole node.
-const HEALTH_NAMES: [&str; 3] = ["", "mks.v1.Kv", "mks.v1.Admin"];
+const HEALTH_NAMES: [&str; 4] = ["", "mks.v1.Kv", "mks.v1.Admin", "mks.v1.Access"];
+/// The largest message of the service `Access`, which clients without a credential can reach.
+const ACCESS_BYTES_MAX: usize = 64 << 10;
 
 /// Serves gRPC to clients until `shutdown`, then lets what is under way finish for a bounded time.
 ///
@@ -46,11 +52,12 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let routes = Routes::default()
         .add_service(kv.max_decoding_message_size(limits.message_bytes_max))
         .add_service(admin.max_decoding_message_size(limits.message_bytes_max))
+        .add_service(AccessServer::new(AccessService::new(handle.clone())).max_decoding_message_size(ACCESS_BYTES_MAX))
         .add_service(health)
         .add_service(reflection().build_v1().context("descriptors for reflection")?)
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
 
-    let shared = (handle.metrics.clone(), handle.intake.clone());
+    let shared = (handle.metrics.clone(), handle.intake.clone(), handle.security.clone());
     let serving = serve_routes(listener, routes, limits, Surface::Grpc, shared, stopping);
     let life = async {
         tokio::select! {

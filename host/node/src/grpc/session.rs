@@ -10,6 +10,7 @@ use crate::fault::{Fault, Reason};
 use crate::handle::{Handle, SessionReply, Waiter};
 use crate::metrics::{Open, Surface};
 use crate::net::{Held, Refused, Stopping, Unread};
+use crate::security::Caller;
 use crate::token::Seals;
 use mks_proto::v1::{SessionOperation, SessionRequest, SessionResponse, SessionResult, Welcome, session_result};
 use prost::Message;
@@ -44,6 +45,7 @@ type Inbound = Streaming<SessionRequest>;
 /// One open session: the stream of its responses. Dropping it drops what is under way.
 pub(super) struct Session<I = Inbound> {
     handle: Handle,
+    caller: Arc<Caller>,
     /// `None` once the client has said all it will say, or the node stops.
     inbound: Option<I>,
     /// Operations of messages above the limit.
@@ -72,6 +74,7 @@ pub(super) struct Session<I = Inbound> {
 impl<I> Session<I> {
     pub(super) fn new(
         handle: Handle,
+        caller: Arc<Caller>,
         inbound: I,
         refused: Arc<Refused>,
         stopping: Stopping,
@@ -81,6 +84,7 @@ impl<I> Session<I> {
         let open = handle.metrics.session();
         Self {
             handle,
+            caller,
             inbound: Some(inbound),
             refused,
             broken: None,
@@ -115,7 +119,10 @@ impl<I> Session<I> {
             self.under_way -= count;
             for SessionReply { id, seals, reply } in self.taken.drain(..) {
                 self.ready.push_back(match reply {
-                    Ok((reply, held)) => (convert::session_result(id, &seals, reply), Some(held)),
+                    Ok((reply, held)) => {
+                        self.caller.charge(&reply);
+                        (convert::session_result(id, &seals, reply), Some(held))
+                    }
                     Err(fault) => (convert::session_fault(id, fault), None),
                 });
             }
@@ -127,10 +134,11 @@ impl<I> Session<I> {
         if self.waiting.len() == 0 {
             return;
         }
-        let state = self.handle.state.load_full();
+        let (state, latest) = (self.handle.state.load_full(), self.caller.state());
+        let permit = self.caller.permit(&latest);
         while self.has_room() {
             let Some(SessionOperation { id, operation }) = self.waiting.next() else { break };
-            match Checker::new(&self.handle.limits, &state, &self.handle.tokens).session(operation) {
+            match Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit)).session(operation) {
                 Ok(mut request) => {
                     self.under_way += 1;
                     request.connection = self.unread.connection(self.handle.node);

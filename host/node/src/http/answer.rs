@@ -5,7 +5,7 @@ use crate::handle::Handle;
 use crate::items::token_text;
 use crate::metrics::Surface;
 use axum::Json;
-use axum::http::header::RETRY_AFTER;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -102,6 +102,11 @@ impl IntoResponse for Refusal {
         let mut response = (self.status, Json(json!({ "error": error }))).into_response();
         if self.passes {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S);
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            for scheme in ["Basic realm=\"my-key-store\", charset=\"UTF-8\"", "Bearer"] {
+                response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
+            }
         }
         // Some clients and proxies drop an answer with longer headers. The context is in the body as well.
         if self.context.len() <= CONTEXT_BYTES_MAX {

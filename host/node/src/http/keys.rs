@@ -1,19 +1,20 @@
 //! Keys and values: raw bodies under `/v1`, and `/get` and `/set` for a first try with a browser or `curl`.
 
-use super::BODY_TIMEOUT;
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
 use super::origin;
 use super::params::{Params, keyspace_and_key, token_of};
+use super::{BODY_TIMEOUT, Called};
 use crate::fault::{Fault, Reason};
-use crate::grpc::convert::{self, Checker};
+use crate::grpc::convert::{self, Checker, check};
 use crate::handle::Handle;
 use crate::net::{Share, Unread};
-use axum::Json;
+use crate::security::Caller;
 use axum::body::{Body, HttpBody};
 use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
@@ -38,18 +39,29 @@ const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderVa
 const WRITE_PARAMS: [&str; 6] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
-pub(super) async fn get(State(handle): State<Handle>, uri: Uri, headers: HeaderMap) -> Response {
+pub(super) async fn get(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let found = async {
         let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "deadline_ms"])?;
         let key = key_of(&uri, &mut params)?;
         let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
-        read(&handle, GetRequest { key: Some(key), options: Some(options) }).await
+        read(&handle, &caller, GetRequest { key: Some(key), options: Some(options) }).await
     };
     answer(&handle, found.await.map(|found| raw(found, "application/octet-stream")))
 }
 
 /// `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=` and [`WRITE_PARAMS`], the value as body.
-pub(super) async fn put(State(handle): State<Handle>, uri: Uri, headers: HeaderMap, body: Body) -> Response {
+pub(super) async fn put(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
@@ -57,30 +69,35 @@ pub(super) async fn put(State(handle): State<Handle>, uri: Uri, headers: HeaderM
         let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = |value| PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
         // Whatever is wrong with the rest is said before the body is read.
-        check(&handle, |checker| checker.put(request(Bytes::new())))?;
+        check(&handle, &caller, |checker| checker.preview().put(request(Bytes::new())))?;
         let value = read_body(&handle, body, handle.limits.value_bytes_max).await?;
-        write(&handle, |checker| checker.put(request(value))).await
+        write(&handle, &caller, |checker| checker.put(request(value))).await
     };
     answer(&handle, written.await.map(written_json))
 }
 
 /// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=` and [`WRITE_PARAMS`]
-pub(super) async fn delete(State(handle): State<Handle>, uri: Uri, headers: HeaderMap) -> Response {
+pub(super) async fn delete(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
         let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = DeleteRequest { key: Some(key), options: Some(options) };
-        write(&handle, |checker| checker.delete(request)).await
+        write(&handle, &caller, |checker| checker.delete(request)).await
     };
     answer(&handle, written.await.map(written_json))
 }
 
 /// `GET /get?key=`: the value as text.
-pub(super) async fn get_text(State(handle): State<Handle>, uri: Uri) -> Response {
+pub(super) async fn get_text(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
     let found = async {
         let key = text_key(Params::parse(query(&uri), &["key"])?.take("key"))?;
-        read(&handle, GetRequest { key: Some(key), options: None }).await
+        read(&handle, &caller, GetRequest { key: Some(key), options: None }).await
     };
     answer(&handle, found.await.map(|found| raw(found, "text/plain; charset=utf-8")))
 }
@@ -88,6 +105,7 @@ pub(super) async fn get_text(State(handle): State<Handle>, uri: Uri) -> Response
 /// `GET|POST /set?key=&value=`. A POST may have the value, or a form with both, as its body.
 pub(super) async fn set_text(
     State(handle): State<Handle>,
+    Extension(caller): Called,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -115,15 +133,16 @@ pub(super) async fn set_text(
         }
         let key = text_key(key)?;
         let value = value.ok_or_else(|| Fault::invalid("the request has no value; use /set?key=KEY&value=VALUE"))?;
-        write(&handle, |checker| checker.put(PutRequest { key: Some(key), value, options: None })).await
+        write(&handle, &caller, |checker| checker.put(PutRequest { key: Some(key), value, options: None })).await
     };
     answer(&handle, written.await.map(|_| "ok\n".into_response()))
 }
 
-async fn read(handle: &Handle, request: GetRequest) -> Result<GetResponse, Refusal> {
-    let request = check(handle, |checker| checker.get(request))?;
+async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
+    let request = check(handle, caller, |checker| checker.get(request))?;
     let seals = handle.seals(&request);
     let reply = handle.call(request).await;
+    caller.charge(&reply);
     // Whether there is room: the answer itself takes it, and is made before anybody else has a turn.
     drop(Unread::new(handle.intake.clone()).hold(&reply)?);
     Ok(convert::found(reply, &seals)?)
@@ -131,16 +150,12 @@ async fn read(handle: &Handle, request: GetRequest) -> Result<GetResponse, Refus
 
 async fn write(
     handle: &Handle,
+    caller: &Caller,
     make: impl FnOnce(Checker<'_>) -> Result<event::Request, Fault>,
 ) -> Result<WriteResponse, Refusal> {
-    let request = check(handle, make)?;
+    let request = check(handle, caller, make)?;
     let seals = handle.seals(&request);
     Ok(convert::written(handle.call(request).await, &seals)?)
-}
-
-pub(super) fn check<T>(handle: &Handle, make: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Refusal> {
-    let state = handle.state.load();
-    Ok(make(Checker::new(&handle.limits, &state, &handle.tokens))?)
 }
 
 /// The whole body, refused as soon as it is known to be too long: where its length is announced, before any of it.

@@ -1,10 +1,11 @@
 //! Queries: a page as JSON, a whole keyspace as JSON lines, changes as server-sent events.
 
+use super::Called;
 use super::answer::Refusal;
-use super::keys::{check, query, session_of};
+use super::keys::{query, session_of};
 use super::params::{Params, keyspace_of, range_of, token_of};
 use crate::fault::Fault;
-use crate::grpc::convert;
+use crate::grpc::convert::{self, check};
 use crate::handle::Handle;
 use crate::items::{Detail, json as item_json, token_text, watch_json};
 use crate::net::{Stopping, Unread};
@@ -23,15 +24,21 @@ use serde_json::{Value, json};
 use std::convert::Infallible;
 
 /// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
-pub(super) async fn range(State(handle): State<Handle>, uri: Uri, headers: HeaderMap) -> Response {
+pub(super) async fn range(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let page = async {
         let (keyspace, partition_key) = range_of(uri.path())?;
         let mut request = Params::range(query(&uri), keyspace, partition_key)?;
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
-        let request = check(&handle, |checker| checker.range(request))?;
+        let request = check(&handle, &caller, |checker| checker.range(request))?;
         let seals = handle.seals(&request);
         let reply = handle.call(request).await;
+        caller.charge(&reply);
         drop(Unread::new(handle.intake.clone()).hold(&reply)?);
         let page = convert::ranged(reply, &seals)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
@@ -46,6 +53,7 @@ pub(super) async fn range(State(handle): State<Handle>, uri: Uri, headers: Heade
 /// error that ended it.
 pub(super) async fn scan(
     State(handle): State<Handle>,
+    Extension(caller): Called,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
     headers: HeaderMap,
@@ -54,8 +62,8 @@ pub(super) async fn scan(
         let mut request = Params::scan(query(&uri), keyspace_of(uri.path(), "scan")?)?;
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
-        let walk = check(&handle, |checker| checker.scan(request))?;
-        Ok((Scan::begin(&handle, walk)?.stream(stopping), detail))
+        let walk = check(&handle, &caller, |checker| checker.scan(request))?;
+        Ok((Scan::begin(&handle, walk)?.stream(caller, stopping), detail))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
@@ -71,6 +79,7 @@ pub(super) async fn scan(
 /// One event for each message of the watch. Its id is the token, so a browser's `EventSource` resumes by itself.
 pub(super) async fn watch(
     State(handle): State<Handle>,
+    Extension(caller): Called,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
     headers: HeaderMap,
@@ -81,7 +90,8 @@ pub(super) async fn watch(
             request.token = token_of("the header Last-Event-ID", id.as_bytes())?;
         }
         let detail = detail(request.show);
-        let notices = crate::watch::start(&handle, check(&handle, |checker| checker.watch(request))?, stopping)?;
+        let polls = check(&handle, &caller, |checker| checker.watch(request))?;
+        let notices = crate::watch::start(&handle, caller, polls, stopping)?;
         let events = Body::from_stream(notices.map(move |notice| Ok::<_, Infallible>(event(notice, detail))));
         Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], events).into_response())
     };

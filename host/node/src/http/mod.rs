@@ -12,13 +12,16 @@ mod stray;
 use crate::handle::Handle;
 use crate::metrics::{Format, Surface};
 use crate::net::{self, Outgoing, Stopping, Unread};
+use crate::security::{Caller, Connection};
 use crate::status;
 use answer::Refusal;
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, any, get};
 use axum::{Extension, Router};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -26,6 +29,8 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use mks_logic::cluster::access::Right;
+use mks_tls::Port;
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +69,10 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     Ok(())
 }
 
-async fn connection(stream: TcpStream, router: Router, handle: Handle, stopping: Stopping) {
+async fn connection(socket: TcpStream, router: Router, handle: Handle, stopping: Stopping) {
+    let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
+        return;
+    };
     let begins = tokio::select! {
         begins = timeout(HEADER_TIMEOUT, stray::speaks_http2(&stream)) => begins,
         () = stopping.clone().wait() => return,
@@ -82,7 +90,8 @@ async fn connection(stream: TcpStream, router: Router, handle: Handle, stopping:
     }
     let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.intake));
     let metrics = handle.metrics;
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&client));
         let (answer, unread) = (router.call(request), Arc::clone(&unread));
         Box::pin(async move { answer.await.map(|response| response.map(|body| Outgoing::new(body, unread))) })
     });
@@ -111,21 +120,52 @@ async fn connection(stream: TcpStream, router: Router, handle: Handle, stopping:
     }
 }
 
+/// All routes. Each needs a line in [`crate::security::METHODS`].
+pub fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
+    [
+        ("/health", get(health)),
+        ("/ready", get(ready)),
+        ("/metrics", get(metrics)),
+        ("/get", get(keys::get_text)),
+        ("/set", get(keys::set_text).post(keys::set_text)),
+        ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
+        ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range)),
+        ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
+        ("/v1/keyspaces/{keyspace}/watch", get(lists::watch)),
+        ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
+    ]
+}
+
 fn router(handle: Handle, stopping: Stopping) -> Router {
-    let pages = Router::new().route("/health", get(health)).route("/ready", get(ready));
-    let pages = if handle.serves_metrics { pages.route("/metrics", get(metrics)) } else { pages };
-    pages
-        .route("/get", get(keys::get_text))
-        .route("/set", get(keys::set_text).post(keys::set_text))
-        .route("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete))
-        .route("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range))
-        .route("/v1/keyspaces/{keyspace}/scan", get(lists::scan))
-        .route("/v1/keyspaces/{keyspace}/watch", get(lists::watch))
-        .route("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI)))
-        .method_not_allowed_fallback(wrong_method)
-        .fallback(wrong_path)
+    let served = routes().into_iter().filter(|(path, _)| handle.serves_metrics || *path != "/metrics");
+    let guarded =
+        |route: &'static str, methods: MethodRouter<Handle>| methods.layer(from_fn_with_state(route, authorize));
+    served
+        .fold(Router::new(), |router, (route, methods)| {
+            router.route(route, guarded(route, methods.fallback(wrong_method)))
+        })
+        .fallback(guarded("", any(wrong_path)))
         .layer(Extension(stopping))
         .with_state(handle)
+}
+
+/// The caller of a request, for its handler.
+type Called = Extension<Arc<Caller>>;
+
+/// Every request passes here before its body is read.
+async fn authorize(
+    State(route): State<&'static str>,
+    Extension(client): Extension<Arc<Connection>>,
+    mut request: Request<Body>,
+    next: Next,
+) -> Response {
+    match Caller::admit(&client, route, request.headers()).await {
+        Ok(caller) => {
+            request.extensions_mut().insert(caller);
+            next.run(request).await
+        }
+        Err(fault) => Refusal::from(fault).into_response(),
+    }
 }
 
 /// The process lives; that is all.
@@ -134,11 +174,13 @@ async fn health() -> &'static str {
 }
 
 /// Whether clients are served, and if not why.
-async fn ready(State(handle): State<Handle>) -> Response {
-    match status::not_ready(&handle) {
-        None => "ready\n".into_response(),
-        Some(why) => Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).passing().into_response(),
-    }
+async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+    let why = match status::not_ready(&handle) {
+        None => return "ready\n".into_response(),
+        Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why,
+        Some(_) => "this node is not ready; its log and `mks status` say why".to_owned(),
+    };
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).passing().into_response()
 }
 
 async fn metrics(State(handle): State<Handle>, headers: HeaderMap) -> Response {

@@ -5,9 +5,9 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use mks_tls::Stream;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -17,14 +17,16 @@ const STAY: Duration = Duration::from_secs(10);
 const STREAMS_MAX: u32 = 8;
 
 /// True when a client begins as in HTTP/2, which gRPC needs and this port does not speak.
-pub(super) async fn speaks_http2(stream: &TcpStream) -> bool {
+pub(super) async fn speaks_http2(stream: &Stream) -> bool {
+    // With TLS, the handshake has refused such a client.
+    let Some(stream) = stream.plain() else { return false };
     let mut head = [0; 4];
     // A client sends its first bytes together. Where they come one by one, the parser of HTTP/1 refuses them.
     matches!(stream.peek(&mut head).await, Ok(4) if head == *b"PRI ")
 }
 
 /// Answers every call with the address that is for clients, where this node knows it.
-pub(super) async fn redirect(stream: TcpStream, clients: Option<String>) {
+pub(super) async fn redirect(stream: Stream, clients: Option<String>) {
     let right = clients.map_or_else(|| "see [listen] client".to_owned(), |address| format!("it is {address}"));
     let status = Status::unimplemented(format!("this is the HTTP port of a node; gRPC has its own port: {right}"));
     let service = service_fn(move |_: Request<Incoming>| {
@@ -50,7 +52,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
-            let (stream, _) = listener.accept().await.unwrap();
+            let stream = listener.accept().await.unwrap().0.into();
             assert!(speaks_http2(&stream).await);
             redirect(stream, Some("node-1:7400".to_owned())).await;
         });

@@ -15,6 +15,7 @@ mod sync;
 
 pub use format::Format;
 pub use labels::{Kind, Outcome, Surface};
+pub(crate) use scrape::plain;
 pub use scrape::{Sample, SampleKind, resident_bytes};
 pub(crate) use scrub::disk_faults;
 pub(crate) use shadows::shadow_samples;

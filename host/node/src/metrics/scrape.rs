@@ -74,7 +74,8 @@ impl Collector for Scraper {
     }
 }
 
-fn plain(name: &'static str, help: &'static str, kind: SampleKind, value: u64) -> Sample {
+/// A sample without labels.
+pub(crate) fn plain(name: &'static str, help: &'static str, kind: SampleKind, value: u64) -> Sample {
     Sample { name: name.into(), help: help.into(), kind, labels: Vec::new(), value: value as f64 }
 }
 

@@ -4,6 +4,7 @@ use super::authority::Authorities;
 use super::oversize::{Bounded, Refused};
 use crate::metrics::{Metrics, Surface};
 use crate::net::{self, Intake, Metered, Outgoing, Rewound, Stopping, Unread};
+use crate::security::{Caller, Connection, Security};
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http2;
@@ -12,6 +13,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use mks_logic::limits::Limits;
+use mks_tls::{Port, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -92,12 +94,13 @@ pub async fn serve_routes(
     routes: Routes,
     limits: CallLimits,
     surface: Surface,
-    (metrics, intake): (Arc<Metrics>, Arc<Intake>),
+    (metrics, intake, security): (Arc<Metrics>, Arc<Intake>, Arc<Security>),
     stopping: Stopping,
 ) {
     let (shared, stop) = (metrics.clone(), stopping.clone());
     let patience = Patience::of(surface);
-    let door = Door { routes: routes.prepare(), limits, patience, surface, metrics: shared, intake, stopping: stop };
+    let door =
+        Door { routes: routes.prepare(), limits, patience, surface, metrics: shared, intake, security, stopping: stop };
     net::accept(listener, surface, metrics, stopping, move |stream| door.clone().connection(stream)).await;
 }
 
@@ -128,11 +131,17 @@ struct Door {
     surface: Surface,
     metrics: Arc<Metrics>,
     intake: Arc<Intake>,
+    security: Arc<Security>,
     stopping: Stopping,
 }
 
 impl Door {
-    async fn connection(self, mut stream: TcpStream) {
+    async fn connection(self, socket: TcpStream) {
+        let port = if self.surface == Surface::Peer { Port::Peer } else { Port::Client };
+        let Some((mut stream, connection)) = net::secure(&self.security, port, socket, self.stopping.clone()).await
+        else {
+            return;
+        };
         let mut head = [0; PREFACE.len()];
         match tokio::time::timeout(PREFACE_TIMEOUT, stream.read_exact(&mut head)).await {
             Ok(Ok(_)) if head == PREFACE => {}
@@ -145,7 +154,7 @@ impl Door {
         }
         let (surface, metrics, stopping) = (self.surface, self.metrics.clone(), self.stopping.clone());
         let unread = Unread::new(Arc::clone(&self.intake));
-        let visit = Arc::new(Visit { door: self, unread, used: AtomicBool::new(false) });
+        let visit = Arc::new(Visit { door: self, connection, unread, used: AtomicBool::new(false) });
         let served = Arc::clone(&visit);
         let service = service_fn(move |request| {
             let visit = Arc::clone(&served);
@@ -212,6 +221,7 @@ impl Door {
 /// One connection.
 struct Visit {
     door: Door,
+    connection: Arc<Connection>,
     unread: Arc<Unread>,
     /// A call was accepted.
     used: AtomicBool,
@@ -220,11 +230,31 @@ struct Visit {
 impl Visit {
     async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
         request.extensions_mut().insert(Arc::clone(&self.unread));
-        let response = self.door.call(request).await;
+        let response = self.authorized(request).await;
         if is_accepted(&response) {
             self.used.store(true, Ordering::Relaxed);
         }
         response.map(|body| Outgoing::new(body, Arc::clone(&self.unread)))
+    }
+
+    /// Every call of a client passes here before its message is read. The peer service checks its callers itself.
+    async fn authorized(&self, mut request: Request<Incoming>) -> Response<Body> {
+        let mut record = None;
+        if self.connection.port == Port::Peer {
+            request.extensions_mut().insert(Arc::clone(&self.connection));
+        } else {
+            let caller = match Caller::admit(&self.connection, request.uri().path(), request.headers()).await {
+                Ok(caller) => caller,
+                Err(fault) => return Status::from(fault).into_http(),
+            };
+            record = caller.change_record();
+            request.extensions_mut().insert(caller);
+        }
+        let response = self.door.call(request).await;
+        if let Some(record) = &mut record {
+            record.outcome = outcome_of(&response);
+        }
+        response
     }
 
     /// True once a call was accepted, and while one waits for its answer.
@@ -264,6 +294,16 @@ fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get(Status::GRPC_STATUS).map(|value| Code::from_bytes(value.as_bytes()))
 }
 
+/// `OK`, or the reason of an error.
+fn outcome_of(response: &Response<Body>) -> String {
+    match Status::from_header_map(response.headers()) {
+        None if response.status() == StatusCode::OK => "OK".to_owned(),
+        status => {
+            status.as_ref().and_then(mks_proto::detail_of).map_or_else(|| "FAILED".to_owned(), |detail| detail.reason)
+        }
+    }
+}
+
 /// True when the library refused a message before a service of ours saw it: undecodable, too long, compressed, or to
 /// a method that does not exist.
 fn refused_undecoded(response: &Response<Body>) -> bool {
@@ -283,7 +323,7 @@ fn is_nonsense(error: &hyper::Error) -> bool {
 }
 
 /// Tells those who came with HTTP/1 where they are; others would not understand anything.
-async fn refuse(mut stream: TcpStream, head: &[u8]) {
+async fn refuse(mut stream: Stream, head: &[u8]) {
     const METHODS: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "];
     const ANSWER: &[u8] = b"HTTP/1.1 505 HTTP Version Not Supported\r\nconnection: close\r\n\
         content-type: text/plain\r\ncontent-length: 64\r\n\r\n\
@@ -331,6 +371,7 @@ mod tests {
             surface: Surface::Peer,
             metrics: Metrics::new(),
             intake: Intake::new(usize::MAX),
+            security: Security::of_test(1),
             stopping: Stopping::new(stopping),
         };
         door.connection(listener.accept().await.unwrap().0).await;

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use mks_logic::event::{Answer, Reply};
 use mks_logic::id::NodeId;
-use mks_logic::page::Listed;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,14 +55,7 @@ impl Unread {
     /// [`Reason::Busy`] when there is too little: then the reply must go, too. What a write says is never refused, for
     /// the write was done.
     pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Held, Fault> {
-        let bytes: usize = match reply {
-            Ok(Answer::Found { versions, .. }) => {
-                versions.iter().filter_map(|version| version.value.as_ref()).map(Bytes::len).sum()
-            }
-            Ok(Answer::Viewed { answer: Some(answer) }) => answer.len(),
-            Ok(Answer::Listed { found, .. }) => found.iter().map(Listed::bytes).sum(),
-            _ => 0,
-        };
+        let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let held = Held::new(self, bytes);
         if bytes > 0 { held.check().map(|()| held) } else { Ok(held) }
     }

@@ -1,23 +1,23 @@
 //! Our stream to one peer: connects, and connects again, for as long as the peer is a member.
 
-use super::{CONNECT_TIMEOUT, FRAME_BYTES_LIMIT, MESSAGE_BYTES_MAX, Trust, clocks, convert, endpoint};
+use super::dial::{Dialed, reason};
+use super::{MESSAGE_BYTES_MAX, Trust, clocks, convert};
 use crate::clock::NodeClock;
+use crate::epoch_log::Kind;
 use crate::event::Event;
 use crate::metrics::Metrics;
 use futures_util::stream::{self, Stream};
 use mks_logic::id::NodeId;
 use mks_logic::message::Message;
 use mks_logic::page::Listed;
-use mks_proto::v1::peer_client::PeerClient;
-use mks_proto::v1::{Frame, PeerMessage};
+use mks_proto::v1::{ControlRequest, Frame, PeerMessage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
-use tonic::transport::Channel;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
 /// Messages of one frame at most.
 const FRAME_MESSAGES_MAX: usize = 256;
@@ -29,6 +29,8 @@ const OUTBOX_MESSAGES_MAX: usize = 65_536;
 const OUTBOX_BYTES_MAX: usize = 128 << 20;
 /// How often a frame is sent when there is nothing to say: it carries the clock, and shows that the peer is there.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
+/// How often the log says why a peer can't be reached, such as a certificate that it refuses.
+const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 
@@ -156,25 +158,30 @@ async fn keep(
     queue: mpsc::UnboundedReceiver<Message>,
     load: Arc<Load>,
 ) {
-    let endpoint = match endpoint(&address) {
-        Ok(endpoint) => endpoint,
-        Err(error) => {
-            tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
-            return;
-        }
-    };
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
-    let mut pause = RETRY_FIRST;
+    let (mut pause, mut failure_logged) = (RETRY_FIRST, None::<Instant>);
     loop {
         let began = Instant::now();
-        match timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
-            Ok(Ok(channel)) => {
-                if let Err(status) = serve(peer, channel, &parts, &queue, &load).await {
+        let dialed = match Dialed::new(&address, parts.trust.clone()) {
+            Ok(dialed) => dialed,
+            Err(error) => {
+                return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
+            }
+        };
+        // A stream can't be sent twice, so a small call fetches the challenge.
+        let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
+        match dialed.call(status, |mut client, request| async move { client.control(request).await }).await {
+            Ok(_) => {
+                failure_logged = None;
+                if let Err(status) = serve(peer, dialed, &parts, &queue, &load).await {
                     tracing::debug!(%peer, %status, "the connection to another node ended");
                 }
             }
-            Ok(Err(error)) => tracing::debug!(%peer, address, %error, "can't connect to another node"),
-            Err(_) => tracing::debug!(%peer, address, "another node does not answer"),
+            Err(status) if failure_logged.is_none_or(|at| at.elapsed() >= FAILURE_LOG_PERIOD) => {
+                failure_logged = Some(began);
+                tracing::info!(%peer, address, "can't connect to another node: {}", reason(&status));
+            }
+            Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
         }
         pause = if began.elapsed() > RETRY_LAST { RETRY_FIRST } else { (pause * 2).min(RETRY_LAST) };
         sleep(pause).await;
@@ -184,21 +191,19 @@ async fn keep(
 /// One connection, from the first frame to the break.
 async fn serve(
     peer: NodeId,
-    channel: Channel,
+    mut dialed: Dialed,
     parts: &LinkParts,
     queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Message>>>,
     load: &Arc<Load>,
 ) -> Result<(), tonic::Status> {
-    let mut client = PeerClient::new(channel).max_decoding_message_size(FRAME_BYTES_LIMIT);
     let mut queue = Arc::clone(queue).lock_owned().await;
     // What waited for the last connection is not wanted any more: whoever still waits asks again when the link is up.
     while let Ok(message) = queue.try_recv() {
         load.took(&message);
     }
     let frames = frames(queue, Arc::clone(load), Arc::clone(&parts.metrics), Arc::clone(&parts.clock));
-    let mut request = tonic::Request::new(frames);
-    parts.trust.sign(request.metadata_mut());
-    let mut inbound = client.stream(request).await?.into_inner();
+    let request = dialed.signed(frames);
+    let mut inbound = dialed.client.stream(request).await?.into_inner();
     tracing::info!(%peer, "connected to another node");
     if parts.events.send(Event::Link { peer, up: true }).await.is_err() {
         return Ok(());
@@ -243,6 +248,7 @@ fn frames(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::FRAME_BYTES_LIMIT;
     use crate::peer::VALUE_BYTES_MAX;
     use bytes::Bytes;
     use mks_logic::cluster::TableDigest;
@@ -287,7 +293,7 @@ mod tests {
     #[tokio::test]
     async fn what_no_peer_would_take_is_dropped_and_the_rest_is_sent() {
         let (events, _events) = mpsc::channel(1);
-        let (trust, metrics, clock) = (Trust::new(NodeId(1), &[7; 32]), Metrics::new(), NodeClock::new(0));
+        let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
         // Nobody listens there; what is sent waits.
         let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), LinkParts { trust, metrics, events, clock });
         let viewed = |bytes: usize| {

@@ -1,9 +1,11 @@
 //! The peer port: takes frames from other nodes to the pump, and control calls to the epoch log.
 
+use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
 use crate::event::Event;
 use crate::metrics::{Metrics, Surface};
 use crate::net::{CallLimits, Intake, Stopping, serve_routes};
+use crate::security::Connection;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -56,21 +58,30 @@ pub async fn serve(
         .max_decoding_message_size(FRAME_BYTES_LIMIT)
         .max_encoding_message_size(FRAME_BYTES_LIMIT);
     // Before a byte of the message is read: it may be large.
-    let guarded = Arc::clone(&metrics);
+    let (guarded, security) = (Arc::clone(&metrics), Arc::clone(&trust.security));
     let service = InterceptedService::new(service, move |mut request: Request<()>| {
-        let from = trust.check(request.metadata()).inspect_err(|_| guarded.malformed(Surface::Peer))?;
+        let connection: &Arc<Connection> = request.extensions().get().ok_or_else(unauthenticated)?;
+        let from = trust.check(connection, request.metadata()).inspect_err(|status| {
+            if challenge_of(status).is_none() {
+                guarded.malformed(Surface::Peer);
+            }
+        })?;
         request.extensions_mut().insert(from);
         Ok(request)
     });
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
     // Members are few and have shown the key, and what one of them is refused would break its stream.
     let intake = Intake::new(usize::MAX);
-    serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake), stopping).await;
+    serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
 }
 
 /// Who calls, as the cluster key says.
 fn sender<T>(request: &Request<T>) -> Result<NodeId, Status> {
-    request.extensions().get().copied().ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))
+    request.extensions().get().copied().ok_or_else(unauthenticated)
+}
+
+fn unauthenticated() -> Status {
+    Status::unauthenticated("the caller is not authenticated")
 }
 
 #[tonic::async_trait]

@@ -1,19 +1,18 @@
 //! Control calls to other nodes, one channel for each address.
 
-use super::{FRAME_BYTES_LIMIT, Trust, endpoint};
+use super::Trust;
+use super::dial::{Dialed, reason};
 use crate::epoch_log::{Kind, Wire, WireError};
 use crate::plugins::Source;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::port::ResolverHash;
-use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tonic::transport::Channel;
-use tonic::{Code, Request};
+use tonic::Code;
 
 /// How long a piece of a component may take.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +23,7 @@ const CHANNELS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct PeerWire {
     trust: Trust,
-    channels: Mutex<BTreeMap<String, Channel>>,
+    channels: Mutex<BTreeMap<String, Dialed>>,
 }
 
 impl PeerWire {
@@ -34,7 +33,7 @@ impl PeerWire {
         Self { trust, channels: Mutex::new(BTreeMap::new()) }
     }
 
-    fn channel(&self, address: &str) -> Result<Channel, WireError> {
+    fn channel(&self, address: &str) -> Result<Dialed, WireError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
@@ -43,7 +42,7 @@ impl PeerWire {
             address: address.to_owned(),
             reason: format!("it is not a valid address ({error})"),
         };
-        let channel = endpoint(address).map_err(unreachable)?.connect_lazy();
+        let channel = Dialed::new(address, self.trust.clone()).map_err(unreachable)?;
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
@@ -61,14 +60,10 @@ impl Wire for PeerWire {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>> {
         Box::pin(async move {
-            let mut client = PeerClient::new(self.channel(address)?)
-                .max_decoding_message_size(FRAME_BYTES_LIMIT)
-                .max_encoding_message_size(FRAME_BYTES_LIMIT);
-            let mut request = Request::new(ControlRequest { kind: kind as u32, body: body.into() });
-            self.trust.sign(request.metadata_mut());
-            let answer =
-                tokio::time::timeout(timeout, client.control(request)).await.map_err(|_| WireError::Timeout)?;
-            answer.map(|answer| answer.into_inner().body).map_err(|status| match status.code() {
+            let (channel, request) = (self.channel(address)?, ControlRequest { kind: kind as u32, body: body.into() });
+            let answer = channel.call(request, |mut client, request| async move { client.control(request).await });
+            let answer = tokio::time::timeout(timeout, answer).await.map_err(|_| WireError::Timeout)?;
+            answer.map(|answer| answer.body).map_err(|status| match status.code() {
                 Code::FailedPrecondition | Code::Unauthenticated => WireError::Refused(status.message().to_owned()),
                 Code::DeadlineExceeded | Code::Cancelled => WireError::Timeout,
                 // Nobody listens there, or nobody who knows such calls.
@@ -90,12 +85,11 @@ impl Source for PeerWire {
     ) -> BoxFuture<'a, Result<(u64, Bytes), String>> {
         Box::pin(async move {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
-            let mut client = PeerClient::new(channel).max_decoding_message_size(FRAME_BYTES_LIMIT);
-            let mut request = Request::new(ComponentRequest { hash: hash.0.to_vec().into(), offset });
-            self.trust.sign(request.metadata_mut());
-            let answer = tokio::time::timeout(PIECE_TIMEOUT, client.component(request)).await;
+            let request = ComponentRequest { hash: hash.0.to_vec().into(), offset };
+            let answer = channel.call(request, |mut client, request| async move { client.component(request).await });
+            let answer = tokio::time::timeout(PIECE_TIMEOUT, answer).await;
             let answer = answer.map_err(|_| "it did not answer in time".to_owned())?;
-            let ComponentPiece { total, piece } = answer.map_err(|status| reason(&status))?.into_inner();
+            let ComponentPiece { total, piece } = answer.map_err(|status| reason(&status))?;
             Ok((total, piece))
         })
     }
@@ -110,23 +104,9 @@ fn was_not_sent(status: &tonic::Status) -> bool {
     status.code() == Code::Unimplemented || cause.is_some()
 }
 
-/// The innermost cause: "connection refused" says more than "transport error".
-fn reason(status: &tonic::Status) -> String {
-    if status.code() == Code::Unimplemented {
-        return "the port is not a peer port (listen.peer); it may be the port for clients".to_owned();
-    }
-    // A node that answers says it in its own words.
-    let Some(mut error) = status.source() else { return status.message().to_owned() };
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::NodeId;
     use tokio::net::TcpListener;
     use tokio::time::sleep;
 
@@ -138,7 +118,7 @@ mod tests {
     async fn a_call_that_may_have_arrived_is_told_from_one_that_did_not() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let wire = PeerWire::new(Trust::new(NodeId(1), &[7; 32]));
+        let wire = PeerWire::new(Trust::of_test(1));
         let call = || wire.call(&address, Kind::Status, Vec::new(), PATIENCE);
         // It reads the call, and never answers a ping.
         let deaf = async {
@@ -148,7 +128,7 @@ mod tests {
         let heard = tokio::select! { heard = call() => heard, () = deaf => unreachable!() };
         assert!(!matches!(heard, Err(WireError::Unreachable { .. })), "{heard:?}");
         drop(listener);
-        let refused = PeerWire::new(Trust::new(NodeId(1), &[7; 32]));
+        let refused = PeerWire::new(Trust::of_test(1));
         let refused = refused.call(&address, Kind::Status, Vec::new(), PATIENCE).await;
         assert!(matches!(refused, Err(WireError::Unreachable { .. })), "{refused:?}");
     }
@@ -158,7 +138,7 @@ mod tests {
         // As after a power cut: connections stay open, and nothing comes.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap().to_string();
-        let wire = PeerWire::new(Trust::new(NodeId(1), &[7; 32]));
+        let wire = PeerWire::new(Trust::of_test(1));
         let connected_again = async {
             let _first = silent.accept().await.unwrap();
             silent.accept().await.unwrap();

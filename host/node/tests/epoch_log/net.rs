@@ -115,6 +115,7 @@ impl Cluster {
             resolver: ("lww".to_owned(), ResolverHash([1; 32])),
             epoch_period: self.epoch_period,
             auto_accept: self.auto_accept,
+            users: false,
             timing: Timing { heartbeat_ms: 100, election_ms: 400, election_window_ms: 200, stagger_ms: 80 },
             level: if self.old.contains(&node) { 0 } else { LEVEL },
         }

@@ -10,8 +10,10 @@ use mks::metrics::Metrics;
 use mks::net::Intake;
 use mks::pace::Scans;
 use mks::plugins::Plugins;
+use mks::security::Security;
+use mks::security::settings::Settings;
 use mks::token::Tokens;
-use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, Member, Standing, State};
+use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, LEVEL, Member, Standing, State};
 use mks_logic::context::Context;
 use mks_logic::event::{Answer, HintCount, OpError, Operation, Reply, Request};
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
@@ -37,6 +39,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 
+pub(crate) const CLUSTER_KEY: [u8; 32] = [1; 32];
 pub(crate) const PARTITION_BITS: u8 = 4;
 /// Keys that start so are answered when [`FakeNode::release`] says so.
 pub(crate) const HELD: &[u8] = b"held";
@@ -110,6 +113,7 @@ impl FakeNode {
             node: NodeId(node),
             alive,
             linked: alive,
+            level: Some(LEVEL),
             clock_offset_ms,
             owed: HintCount::default(),
             needs_sync: 0,
@@ -141,18 +145,24 @@ impl FakeNode {
                 builtin("pn-counter", 4, Role::DataType),
             ]),
             plugins: plugins(),
-            tokens: Arc::new(Tokens::new(&[1; 32])),
+            tokens: Arc::new(Tokens::new(&CLUSTER_KEY.into())),
+            security: security(Settings::default()),
             calls,
             operators,
             opening: Arc::default(),
         };
         configure(&mut handle);
+        handle.security.follow(log.watch());
         if opened {
             handle.opening.finish();
         }
         let pump = Arc::new(Mutex::new(Pump::default()));
         tokio::spawn(run(front_door, pump.clone()));
         tokio::spawn(operate(operator_queue, handle.view.clone()));
+        Self::serve(handle, log, pump).await
+    }
+
+    async fn serve(handle: Handle, log: Arc<FakeLog>, pump: Arc<Mutex<Pump>>) -> Self {
         let (stop, _) = watch::channel(false);
         let (grpc, http) = (listener().await, listener().await);
         let addresses = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
@@ -207,6 +217,10 @@ impl FakeNode {
             server.await.unwrap().unwrap();
         }
     }
+}
+
+pub(crate) fn security(settings: Settings) -> Arc<Security> {
+    Security::open(NodeId(1), settings, &CLUSTER_KEY.into()).unwrap()
 }
 
 /// Waits until `condition` holds; a test that waits for something else than time needs no more.
@@ -460,6 +474,12 @@ pub(crate) struct FakeLog {
 impl FakeLog {
     fn new(state: State, shown: Arc<ArcSwap<State>>) -> Arc<Self> {
         Arc::new(Self { state: watch::channel(Arc::new(state)).0, shown, leader: Mutex::new(Some(NodeId(2))) })
+    }
+
+    /// Changes the state without an entry.
+    pub(crate) fn edit(&self, edit: impl FnOnce(&mut State)) {
+        self.state.send_modify(|state| edit(Arc::make_mut(state)));
+        self.shown.store(self.state.borrow().clone());
     }
 }
 

@@ -1,5 +1,6 @@
 //! The surfaces of a node over real sockets, in front of a pump that is a map.
 
+mod access;
 mod admin;
 mod causal;
 mod fake;
@@ -8,4 +9,5 @@ mod http;
 mod kv;
 mod lists;
 mod plugins;
+mod rights_table;
 mod session;

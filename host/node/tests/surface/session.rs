@@ -1,5 +1,6 @@
 //! Pipelined operations.
 
+use super::access::with_token;
 use super::fake::{FakeNode, HELD, key, until};
 use bytes::Bytes;
 use mks::grpc::SESSION_WINDOW;
@@ -14,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-struct Client {
+pub(crate) struct Client {
     requests: mpsc::Sender<SessionRequest>,
     responses: Streaming<SessionResponse>,
     window: usize,
@@ -22,8 +23,13 @@ struct Client {
 
 impl Client {
     async fn connect(node: &FakeNode) -> Self {
+        Self::with_token(node, "").await
+    }
+
+    pub(crate) async fn with_token(node: &FakeNode, token: &str) -> Self {
         let (requests, outbound) = mpsc::channel(16);
-        let mut responses = node.kv().await.session(ReceiverStream::new(outbound)).await.unwrap().into_inner();
+        let mut responses =
+            node.kv().await.session(with_token(token, ReceiverStream::new(outbound))).await.unwrap().into_inner();
         let welcome = responses.message().await.unwrap().unwrap().welcome.unwrap();
         assert_eq!(welcome.node, 1);
         Self { requests, responses, window: welcome.window as usize }
@@ -33,6 +39,12 @@ impl Client {
         let operation = |(id, operation)| SessionOperation { id, operation: Some(operation) };
         let operations = operations.into_iter().map(operation).collect();
         self.requests.send(SessionRequest { operations }).await.unwrap();
+    }
+
+    /// The result of one operation, as a word.
+    pub(crate) async fn ask(&mut self, operation: Operation) -> String {
+        self.send([(1, operation)]).await;
+        word(&self.results(1).await[0]).1
     }
 
     /// Results until there are as many.
@@ -55,11 +67,11 @@ impl Client {
     }
 }
 
-fn put(partition_key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
+pub(crate) fn put(partition_key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
     Operation::Put(PutRequest { key: key(partition_key), value: value.into(), options: None })
 }
 
-fn get(partition_key: impl Into<Bytes>) -> Operation {
+pub(crate) fn get(partition_key: impl Into<Bytes>) -> Operation {
     Operation::Get(GetRequest { key: key(partition_key), options: None })
 }
 

@@ -17,7 +17,7 @@ use prost::Message;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32]));
+static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32].into()));
 static FORMED: LazyLock<State> = LazyLock::new(|| form(3));
 /// Small ones, so that inputs reach them.
 static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits {
@@ -31,7 +31,7 @@ static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits {
 pub fn run(input: &[u8]) {
     let Some((&kind, body)) = input.split_first() else { return };
     let checker =
-        Checker::new(&LIMITS, &FORMED, &TOKENS).within((kind & 0x80 != 0).then_some(Duration::from_millis(3)));
+        Checker::new(&LIMITS, &FORMED, &TOKENS, None).within((kind & 0x80 != 0).then_some(Duration::from_millis(3)));
     let checked = match kind % 9 {
         0 => v1::PutRequest::decode(body).ok().map(|request| checker.put(request)),
         1 => v1::GetRequest::decode(body).ok().map(|request| checker.get(request)),

@@ -12,7 +12,7 @@ const INCARNATION: std::ops::Range<usize> = 17..25;
 const OPENING: std::ops::Range<usize> = 25..41;
 
 fn opener() -> Opener {
-    Opener::new(&KEY, NodeId(2), CLUSTER)
+    Opener::new(&KEY.into(), NodeId(2), CLUSTER)
 }
 
 fn sealed(sealer: &Sealer, incarnation: u64, payload: &[u8]) -> Option<Vec<u8>> {

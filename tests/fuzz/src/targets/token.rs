@@ -1,8 +1,10 @@
-//! Context tokens: what opens was sealed here, for this key, and a changed one never opens.
+//! Context tokens and the header `Authorization`: what opens was made here, and a changed token never opens.
 
 use super::past;
 use bytes::Bytes;
+use mks::security::bearer::{Authorization, Signer};
 use mks::token::Tokens;
+use mks_logic::cluster::State;
 use mks_logic::context::Context;
 use mks_logic::id::{Key, KeyspaceId};
 use mks_proto::context_text::{from_text, to_text};
@@ -10,13 +12,25 @@ use std::sync::LazyLock;
 
 const CLUSTER: u128 = 0xC0FFEE;
 
-static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32]));
+static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32].into()));
 
 fn key(name: &'static str) -> Key {
     Key { keyspace: KeyspaceId(3), partition_key: name.into(), sort_key: Bytes::new() }
 }
 
+fn signer() -> Signer {
+    Signer::new(&[7; 32].into())
+}
+
+fn login_token() -> String {
+    signer().login(CLUSTER, "ada", 1, 2)
+}
+
 pub fn run(input: &[u8]) {
+    if let Some(Authorization::Bearer(token)) = Authorization::parse(input) {
+        let proof = signer().verify(&State { cluster: CLUSTER, ..State::default() }, token);
+        assert_eq!(proof.is_some(), token == login_token());
+    }
     let open = |key: &Key, token: &[u8]| TOKENS.open(CLUSTER, key, &Bytes::copy_from_slice(token)).ok();
     let sealed = |context: &Context| TOKENS.seal(CLUSTER, &key("k"), context);
     if let Some(context) = open(&key("k"), input) {
@@ -42,5 +56,6 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let token = TOKENS.seal(CLUSTER, &key("k"), &past());
     let empty = TOKENS.seal(CLUSTER, &key("k"), &Context::default());
     let text = to_text(&token).into_bytes();
-    vec![token.to_vec(), empty.to_vec(), text, [&[0, 9, 3], &past().to_bytes()[..]].concat()]
+    let (bearer, basic) = (format!("Bearer {}", login_token()).into_bytes(), b"Basic YWRhOng=".to_vec());
+    vec![bearer, basic, token.to_vec(), empty.to_vec(), text, [&[0, 9, 3], &past().to_bytes()[..]].concat()]
 }

@@ -87,6 +87,7 @@ impl Machine {
     /// Applies entries one after the other. It blocks, and takes milliseconds where there are thousands of partitions.
     fn step(&self, entries: Vec<RaftEntry>) -> Result<Vec<Result<Applied, Refusal>>, StoreError> {
         let mut image = self.image();
+        let revision = image.state.access.revision;
         let mut answers = Vec::with_capacity(entries.len());
         for entry in entries {
             image.applied = Some(entry.log_id);
@@ -99,7 +100,9 @@ impl Machine {
                 }
             });
         }
-        self.put(image, None, Durability::Os)?;
+        // A power cut must not bring back a right that this node has already refused.
+        let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
+        self.put(image, None, durability)?;
         Ok(answers)
     }
 

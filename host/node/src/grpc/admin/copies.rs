@@ -25,7 +25,7 @@ impl AdminService {
             self.try_data_type(&state, id, &keyspace).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
-            match self.handle.epoch_log.propose(sign(entry)).await {
+            match self.handle.epoch_log.propose(sign(entry)?).await {
                 // What was left out is filled in from another state than the log has by now: somebody else may have
                 // altered just that.
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))

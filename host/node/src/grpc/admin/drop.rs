@@ -13,7 +13,7 @@ impl AdminService {
         let state = self.agreed();
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
-        self.propose(sign(Entry::DropKeyspace { keyspace: name, seen: planned_in.map(Epoch) })).await?;
+        self.propose(sign(Entry::DropKeyspace { keyspace: name, seen: planned_in.map(Epoch) })?).await?;
         Ok(keyspace_response(id, (keyspace, keyspace.copies()), self.agreed().epoch.0))
     }
 }

@@ -57,7 +57,7 @@ impl AdminService {
         for (granted, wish) in wishes.iter().enumerate() {
             // The first one may move the epoch itself.
             let entry = Entry::Change { wish: wish.clone(), seen: seen.take() };
-            if let Err(error) = self.handle.epoch_log.propose(sign(entry)).await {
+            if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
                 let fault = match error {
                     ProposeError::Refused(refusal) => refused(refusal),
                     other => other.into(),

@@ -1,6 +1,6 @@
 //! Plugins of the cluster: uploads, what became of them, and their end.
 
-use super::{AdminService, PROGRESS_PERIOD, shadows};
+use super::{AdminService, PROGRESS_PERIOD, Sign, shadows};
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::plugins::{Local, PluginError, Plugins, hex};
@@ -31,7 +31,7 @@ impl AdminService {
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
-        sign: impl Fn(Entry) -> Entry,
+        sign: impl Sign,
     ) -> Result<ResolverHash, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
@@ -51,7 +51,7 @@ impl AdminService {
             role: about.role,
         };
         // To its end, also when the client goes away: the log may name by then what only this node has.
-        let (admin, entry) = (self.clone(), sign(entry));
+        let (admin, entry) = (self.clone(), sign(entry)?);
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;
             let may_be_named = match &proposed {
@@ -81,17 +81,17 @@ impl AdminService {
     pub(super) async fn remove(
         &self,
         request: RemovePluginRequest,
-        sign: impl Fn(Entry) -> Entry,
+        sign: impl Sign,
     ) -> Result<RemovePluginResponse, Fault> {
         let (hash, plugin) = named(&self.latest(), &request.plugin)?;
-        self.propose(sign(Entry::RemovePlugin { plugin: hash })).await?;
+        self.propose(sign(Entry::RemovePlugin { plugin: hash })?).await?;
         Ok(RemovePluginResponse { plugin: plugin.full_name(), epoch: self.latest().epoch.0 })
     }
 
     pub(super) async fn alter_plugin_entry(
         &self,
         request: AlterPluginRequest,
-        sign: impl Fn(Entry) -> Entry,
+        sign: impl Sign,
     ) -> Result<AlterPluginResponse, Fault> {
         let (hash, _) = named(&self.latest(), &request.plugin)?;
         let entry = match request.change {
@@ -110,7 +110,7 @@ impl AdminService {
                 return Err(Fault::invalid(what));
             }
         };
-        self.propose(sign(entry)).await?;
+        self.propose(sign(entry)?).await?;
         let state = self.latest();
         let plugin = state.plugins.get(&hash).map(|plugin| shown(&self.handle.plugins, &state, hash, plugin));
         Ok(AlterPluginResponse { plugin, epoch: state.epoch.0 })

@@ -4,6 +4,8 @@ mod list;
 mod watch;
 
 use crate::fault::{Fault, Reason};
+use crate::handle::Handle;
+use crate::security::{Action, Caller, Permit};
 use crate::token::{BadToken, Tokens};
 use bytes::Bytes;
 use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
@@ -22,14 +24,26 @@ pub struct Checker<'a> {
     limits: &'a Limits,
     state: &'a State,
     tokens: &'a Tokens,
+    permit: Option<&'a Permit<'a>>,
     timeout: Option<Duration>,
+    is_preview: bool,
+}
+
+/// Checks a request against the caller's rights of this moment.
+pub(crate) fn check<T>(
+    handle: &Handle,
+    caller: &Caller,
+    make: impl FnOnce(Checker<'_>) -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    let latest = caller.state();
+    make(Checker::new(&handle.limits, &handle.state.load(), &handle.tokens, Some(&caller.permit(&latest))))
 }
 
 impl<'a> Checker<'a> {
-    /// A checker for requests that come with no deadline but their own.
+    /// A checker for requests that come with no deadline but their own. Without a permit it checks no rights.
     #[must_use]
-    pub const fn new(limits: &'a Limits, state: &'a State, tokens: &'a Tokens) -> Self {
-        Self { limits, state, tokens, timeout: None }
+    pub const fn new(limits: &'a Limits, state: &'a State, tokens: &'a Tokens, permit: Option<&'a Permit<'a>>) -> Self {
+        Self { limits, state, tokens, permit, timeout: None, is_preview: false }
     }
 
     /// The same for a caller who waits no longer than `timeout` altogether.
@@ -38,10 +52,21 @@ impl<'a> Checker<'a> {
         Self { timeout, ..self }
     }
 
+    /// The same for a request that will be checked again. It counts towards no rate limit, and is not audited.
+    pub(crate) fn preview(self) -> Self {
+        Self { is_preview: true, permit: self.permit.filter(|permit| permit.enforces()), ..self }
+    }
+
+    /// The last step of each check: see [`Permit::start`].
+    fn start(self, request: Request) -> Result<Request, Fault> {
+        self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(&request.operation))?;
+        Ok(request)
+    }
+
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(request.key)?;
+        let (key, keyspace) = self.key(Action::PUT, request.key)?;
         self.value_size(&request.value)?;
         let options = request.options.unwrap_or_default();
         let context = self.context(&options.context, &key, keyspace)?;
@@ -52,7 +77,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(request.key)?;
+        let (key, keyspace) = self.key(Action::DELETE, request.key)?;
         let options = request.options.unwrap_or_default();
         if options.ttl_ms.is_some() || options.expires_ms.is_some() {
             return Err(Fault::invalid("ttl_ms or expires_ms is set on a delete, which has no lifetime; leave it out"));
@@ -65,14 +90,14 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(request.key)?;
+        let (key, keyspace) = self.key(Action::GET, request.key)?;
         self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
     }
 
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(request.key)?;
+        let (key, keyspace) = self.key(Action::VIEW, request.key)?;
         size("the question", request.question.len(), self.limits.value_bytes_max)?;
         let operation = Operation::View { key, question: request.question };
         self.read(operation, request.options.unwrap_or_default(), keyspace)
@@ -81,7 +106,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(request.key)?;
+        let (key, keyspace) = self.key(Action::APPLY, request.key)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
         let options = request.options.unwrap_or_default();
         if !options.context.is_empty() {
@@ -97,7 +122,7 @@ impl<'a> Checker<'a> {
     }
 
     fn read(self, operation: Operation, options: v1::ReadOptions, keyspace: &Keyspace) -> Result<Request, Fault> {
-        Ok(Request {
+        self.start(Request {
             operation,
             quorum: options.r.map(|r| quorum("r", r, keyspace)).transpose()?,
             durability: None,
@@ -166,9 +191,9 @@ impl<'a> Checker<'a> {
     ///
     /// # Errors
     /// When a part is missing, empty or too long, or there is no such keyspace.
-    pub fn key(self, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
+    pub(crate) fn key(self, action: Action, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
         let key = key.ok_or_else(|| Fault::invalid("the key is missing"))?;
-        let (id, keyspace) = self.keyspace(&key.keyspace)?;
+        let (id, keyspace) = self.keyspace(action, &key.keyspace)?;
         if key.partition_key.is_empty() {
             return Err(Fault::invalid("the partition key is empty; it must have at least one byte"));
         }
@@ -177,8 +202,10 @@ impl<'a> Checker<'a> {
         Ok((Key { keyspace: id, partition_key: key.partition_key, sort_key: key.sort_key }, keyspace))
     }
 
-    fn keyspace(self, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
+    /// Every request finds its keyspace here, so none can miss the check of its right.
+    fn keyspace(self, action: Action, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
         let name = if name.is_empty() { DEFAULT_KEYSPACE } else { name };
+        self.permit.map_or(Ok(()), |permit| permit.require(action, name))?;
         if let Some(found) = self.state.keyspace(name) {
             return Ok(found);
         }
@@ -191,7 +218,8 @@ impl<'a> Checker<'a> {
     }
 
     fn item(self, item: v1::BatchItem) -> Result<(Item, &'a Keyspace), Fault> {
-        let (key, keyspace) = self.key(item.key)?;
+        let action = if item.value.is_some() { Action::PUT } else { Action::DELETE };
+        let (key, keyspace) = self.key(action, item.key)?;
         if let Some(value) = &item.value {
             self.value_size(value)?;
         }
@@ -238,7 +266,7 @@ impl<'a> Checker<'a> {
             quorum_of_all = options.w.map(|w| quorum("w", w, keyspace)).transpose()?;
             confirms_of_all = node_confirms(options.node_confirms, keyspace)?;
         }
-        Ok(Request {
+        self.start(Request {
             operation,
             quorum: quorum_of_all,
             durability: durability(options.durability)?,

@@ -4,6 +4,7 @@ use super::{Checker, size};
 use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::scan::Walk;
+use crate::security::Action;
 use bytes::Bytes;
 use mks_logic::event::{Operation, Request};
 use mks_logic::id::PartitionId;
@@ -19,7 +20,7 @@ impl Checker<'_> {
     /// What is wrong with the request; nothing was read.
     pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
         let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
-        let (key, keyspace) = self.key(key)?;
+        let (key, keyspace) = self.key(Action::RANGE, key)?;
         if !key.sort_key.is_empty() {
             return Err(Fault::invalid(
                 "the key of a range has a sort key. Leave it out; prefix, start and end choose the sort keys",
@@ -43,7 +44,7 @@ impl Checker<'_> {
     /// What is wrong with the request; nothing was read.
     pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
-        let (id, keyspace) = self.keyspace(&keyspace)?;
+        let (id, keyspace) = self.keyspace(Action::SCAN, &keyspace)?;
         let partitions = self.segment(segment, segments)?;
         for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
             if number == Some(0) {
@@ -63,7 +64,7 @@ impl Checker<'_> {
         }
         let listing = Listing { span, show: show_of(show)?, limit: LIMIT_MAX, scans: true };
         let request = self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)?;
-        Ok(Walk { request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
+        Ok(Walk { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
     /// The partitions of one segment; 0 segments are one.

@@ -4,6 +4,8 @@ use super::Checker;
 use super::list::{above, bad_token, show_of};
 use crate::cursor;
 use crate::fault::{Fault, Reason};
+use crate::security::Action;
+use mks_logic::event::{Operation, Request};
 use mks_logic::id::PartitionId;
 use mks_logic::page::{Show, Span};
 use mks_logic::watch::{Cursor, Poll};
@@ -33,11 +35,14 @@ impl Checker<'_> {
         if !token.is_empty() {
             cursor::resume_watch(self.state.cluster, &mut polls, &token).map_err(bad_token)?;
         }
+        if let Some(first) = polls.first() {
+            self.start(Request::new(Operation::Watch(Box::new(first.clone()))))?;
+        }
         Ok(polls)
     }
 
     fn watched_partitions(self, key: &v1::Key, segment: u32, segments: u32) -> Result<Vec<Span>, Fault> {
-        let (keyspace, _) = self.keyspace(&key.keyspace)?;
+        let (keyspace, _) = self.keyspace(Action::WATCH, &key.keyspace)?;
         if !key.partition_key.is_empty() || !key.sort_key.is_empty() {
             return Err(Fault::invalid("a watch of a whole keyspace has a key; leave it out, or choose another scope"));
         }
@@ -54,7 +59,7 @@ impl Checker<'_> {
     }
 
     fn watched_sort_keys(self, key: Option<v1::Key>, scope: Scope) -> Result<Span, Fault> {
-        let (key, _) = self.key(key)?;
+        let (key, _) = self.key(Action::WATCH, key)?;
         let end = match scope {
             Scope::PartitionKey if !key.sort_key.is_empty() => {
                 return Err(Fault::invalid(

@@ -1,0 +1,123 @@
+//! `mks access`: the mode, and what trial mode has found on all nodes.
+
+use super::{Change, change, list};
+use crate::failure::Failure;
+use crate::output::{Output, table};
+use crate::units::moment;
+use anyhow::anyhow;
+use clap::{Args, ValueEnum};
+use futures_util::future::join_all;
+use mks_client::Client;
+use mks_proto::v1::{AccessMode, Standing, TrialRefusal};
+use serde_json::{Value, json};
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Mode {
+    /// Serve every client
+    Off,
+    /// Serve every client, and record the requests that `on` would refuse
+    Trial,
+    /// Refuse requests without a grant
+    On,
+}
+
+/// `mks access`
+#[derive(Debug, Args)]
+pub(crate) struct ModeArgs {
+    /// The new mode. Without it, the command only shows
+    mode: Option<Mode>,
+    /// Turn it on although trial mode has found requests in the last hour, or nodes don't answer
+    #[arg(long, requires = "mode")]
+    force: bool,
+}
+
+pub(super) const fn word(mode: AccessMode) -> &'static str {
+    match mode {
+        AccessMode::Unspecified => "unknown",
+        AccessMode::Off => "off",
+        AccessMode::Trial => "trial",
+        AccessMode::On => "on",
+    }
+}
+
+/// What trial mode has found.
+#[derive(Default)]
+struct Findings {
+    /// With the id of the node that served them.
+    requests: Vec<(u64, TrialRefusal)>,
+    silent: Vec<u64>,
+}
+
+impl Findings {
+    async fn gather(client: &Client) -> Result<Self, Failure> {
+        let mut members = client.members().await?;
+        members.retain(|member| member.standing() != Standing::Dead);
+        let answers = join_all(members.iter().map(async |member| list(&client.at([&member.client_address])?).await));
+        let mut findings = Self::default();
+        for (member, answer) in members.iter().zip(answers.await) {
+            match answer {
+                Ok(answer) => findings.requests.extend(answer.would_refuse.into_iter().map(|one| (member.node, one))),
+                Err(_) => findings.silent.push(member.node),
+            }
+        }
+        Ok(findings)
+    }
+
+    fn json(&self) -> Value {
+        let request = |(node, one): &(u64, TrialRefusal)| {
+            json!({
+                "node": node, "user": one.user, "address": one.address, "method": one.method,
+                "keyspace": one.keyspace, "count": one.count, "last_ms": one.last_ms,
+            })
+        };
+        self.requests.iter().map(request).collect()
+    }
+
+    fn text(&self) -> String {
+        let silent: String = self.silent.iter().map(|node| format!("\nnode {node} did not answer")).collect();
+        if self.requests.is_empty() {
+            return format!("no request of the last hour would be refused{silent}");
+        }
+        let mut rows = table(&["node", "user", "address", "request", "keyspace", "count", "last (UTC)"]);
+        for (node, one) in &self.requests {
+            let user = if one.user.is_empty() { "(no valid credential)" } else { &one.user };
+            // Any client can choose the name of the keyspace, so it must not control the terminal.
+            let keyspace = one.keyspace.escape_debug().to_string();
+            let (node, count, last) = (node.to_string(), one.count.to_string(), moment(one.last_ms));
+            rows.add_row([&*node, user, &one.address, &one.method, &keyspace, &count, &last]);
+        }
+        format!("these requests of the last hour would be refused:\n{rows}{silent}")
+    }
+}
+
+pub(super) async fn run(client: &Client, args: &ModeArgs, output: &Output) -> Result<(), Failure> {
+    let mode = match args.mode {
+        None => return show(client, output).await,
+        Some(Mode::Off) => AccessMode::Off,
+        Some(Mode::Trial) => AccessMode::Trial,
+        Some(Mode::On) => AccessMode::On,
+    };
+    if mode == AccessMode::On && !args.force && list(client).await?.mode() != AccessMode::On {
+        let findings = Findings::gather(client).await?;
+        if !findings.requests.is_empty() || !findings.silent.is_empty() {
+            let remedy = "Give all clients their rights and wait an hour, or use --force";
+            return Err(anyhow!("access control was not turned on; {}\n{remedy}", findings.text()).into());
+        }
+    }
+    change(client, Change::Mode(mode.into()), output).await
+}
+
+async fn show(client: &Client, output: &Output) -> Result<(), Failure> {
+    let access = list(client).await?;
+    let is_trial = access.mode() == AccessMode::Trial;
+    let findings = if is_trial { Findings::gather(client).await? } else { Findings::default() };
+    let mode = word(access.mode());
+    let json = json!({
+        "mode": mode, "revoked_keys": access.revoked_keys, "would_refuse": findings.json(), "silent": findings.silent,
+    });
+    output.result(&json, |_| {
+        let revoked = access.revoked_keys.iter().map(|key| format!("revoked key: {key}"));
+        let lines = [format!("access control: {mode}")].into_iter().chain(revoked);
+        lines.chain(is_trial.then(|| findings.text())).collect::<Vec<_>>().join("\n")
+    })
+}

@@ -1,0 +1,55 @@
+//! `mks role`
+
+use super::{Change, change, list};
+use crate::failure::Failure;
+use crate::output::{Output, table};
+use clap::{Args, Subcommand};
+use mks_client::Client;
+use mks_logic::cluster::access::Grant;
+use mks_proto::v1::RoleGrants;
+use serde_json::{Value, json};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RoleCommand {
+    /// Add grants to a role; a new role is created
+    Grant(GrantArgs),
+    /// Take grants from a role
+    Revoke(GrantArgs),
+    /// Remove a role, also from its users and tokens
+    Remove {
+        /// Name of the role
+        role: String,
+    },
+    /// Show all roles
+    List,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GrantArgs {
+    /// Name of the role
+    role: String,
+    /// read:KEYSPACE, write:KEYSPACE or admin:KEYSPACE, also with a prefix as in 'read:shop-*'; or observe, operate,
+    /// plugins, backup, users
+    #[arg(required = true, value_delimiter = ',')]
+    grants: Vec<Grant>,
+}
+
+impl From<GrantArgs> for RoleGrants {
+    fn from(args: GrantArgs) -> Self {
+        Self { role: args.role, grants: args.grants.iter().map(Grant::to_string).collect() }
+    }
+}
+
+pub(super) async fn run(client: &Client, command: RoleCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        RoleCommand::Grant(args) => change(client, Change::Grant(args.into()), output).await,
+        RoleCommand::Revoke(args) => change(client, Change::Revoke(args.into()), output).await,
+        RoleCommand::Remove { role } => change(client, Change::RemoveRole(role), output).await,
+        RoleCommand::List => {
+            let roles = list(client).await?.roles;
+            let json: Value = roles.iter().map(|role| json!({ "name": role.role, "grants": role.grants })).collect();
+            let rows = roles.iter().map(|role| [role.role.clone(), role.grants.join(", ")]);
+            output.result(&json, |_| table(&["role", "grants"]).add_rows(rows).to_string())
+        }
+    }
+}

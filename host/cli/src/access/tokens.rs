@@ -1,0 +1,65 @@
+//! `mks token`
+
+use super::{Change, change, list, send};
+use crate::failure::Failure;
+use crate::output::{Output, table};
+use crate::units;
+use clap::Subcommand;
+use mks::clock::wall_ms;
+use mks::security::bearer::token_id;
+use mks_client::Client;
+use mks_proto::v1::{TokenInfo, TokenSettings};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenCommand {
+    /// Create an API token, and print it once
+    Create {
+        /// The token never has more rights than this user
+        user: String,
+        /// Narrow the token to the rights of this role
+        #[arg(long, value_name = "ROLE", value_delimiter = ',')]
+        role: Vec<String>,
+        /// Time until the token expires
+        #[arg(long, default_value = "90d", value_name = "TIME", value_parser = units::lifetime)]
+        lifetime: Duration,
+    },
+    /// Revoke a token
+    Revoke {
+        /// Its id, or the whole token
+        id: String,
+    },
+    /// Show all tokens, without their secrets
+    List,
+}
+
+pub(super) async fn run(client: &Client, command: TokenCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        TokenCommand::Create { user, role, lifetime } => {
+            let lifetime_ms = lifetime.as_millis() as u64;
+            let made = send(client, Change::CreateToken(TokenSettings { user, roles: role, lifetime_ms })).await?;
+            if !output.is_json() {
+                output.remark(&format!("{}; it expires in {}", made.summary, units::span(lifetime_ms)));
+            }
+            let id = token_id(&made.token).map(|id| format!("{id:016x}"));
+            output.result(&json!({ "id": id, "token": made.token }), |_| made.token.clone())
+        }
+        TokenCommand::Revoke { id } => change(client, Change::RevokeToken(id), output).await,
+        TokenCommand::List => {
+            let tokens = list(client).await?.tokens;
+            let mut rows = table(&["id", "user", "grants", "expires (UTC)"]);
+            rows.add_rows(tokens.iter().map(row));
+            output.result(&tokens.iter().map(token_json).collect::<Value>(), |_| rows.to_string())
+        }
+    }
+}
+
+fn token_json(token: &TokenInfo) -> Value {
+    json!({ "id": token.id, "user": token.user, "grants": token.grants, "expires_ms": token.expires_ms })
+}
+
+fn row(token: &TokenInfo) -> [String; 4] {
+    let expired = if token.expires_ms <= wall_ms() { " (expired)" } else { "" };
+    [token.id.clone(), token.user.clone(), token.grants.join(", "), units::moment(token.expires_ms) + expired]
+}

@@ -1,0 +1,69 @@
+//! How a client protects its connections, and proves who it is.
+
+use mks_tls::{ClientTls, Stream};
+use std::io;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Status};
+
+/// A connection to a node that adds the client's token to each call.
+pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
+
+/// TLS and a token. The default has neither.
+#[derive(Clone, Debug, Default)]
+pub struct Credentials {
+    tls: Option<ClientTls>,
+    pub(crate) bearer: Bearer,
+}
+
+/// A text that can't be sent as a token.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("a token is one line of ASCII; copy it whole, and nothing else")]
+pub struct MalformedToken;
+
+impl Credentials {
+    /// Uses TLS, with the client certificate if `tls` has one.
+    #[must_use]
+    pub fn with_tls(self, tls: ClientTls) -> Self {
+        Self { tls: Some(tls), ..self }
+    }
+
+    /// Sends an API token or a login token with each call. A token wins over a client certificate.
+    ///
+    /// # Errors
+    /// [`MalformedToken`]
+    pub fn with_token(self, token: &str) -> Result<Self, MalformedToken> {
+        let token = token.trim_start_matches('\u{feff}').trim().trim_matches('"').trim_start_matches("Bearer ");
+        let mut value: AsciiMetadataValue = format!("Bearer {token}").parse().map_err(|_| MalformedToken)?;
+        // This keeps it out of debug output.
+        value.set_sensitive(true);
+        Ok(Self { bearer: Bearer(Some(value)), ..self })
+    }
+
+    /// Whether connections use TLS.
+    #[must_use]
+    pub const fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    pub(crate) async fn open(&self, address: &str) -> io::Result<Stream> {
+        match &self.tls {
+            Some(tls) => tls.connect(address).await,
+            None => Stream::socket(address).await.map(Stream::from),
+        }
+    }
+}
+
+/// Adds the metadata `authorization` to calls.
+#[derive(Clone, Debug, Default)]
+pub struct Bearer(Option<AsciiMetadataValue>);
+
+impl Interceptor for Bearer {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        if let Some(value) = &self.0 {
+            request.metadata_mut().insert("authorization", value.clone());
+        }
+        Ok(request)
+    }
+}

@@ -1,0 +1,34 @@
+//! The cluster key in use.
+
+/// The cluster key, and a second one that the node accepts while the key is rotated.
+#[derive(Clone, Copy)]
+pub struct ClusterKeys {
+    /// The node signs with this key.
+    pub own: [u8; 32],
+    /// The node only verifies with this key.
+    pub second: Option<[u8; 32]>,
+}
+
+impl std::fmt::Debug for ClusterKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ClusterKeys(..)")
+    }
+}
+
+impl From<[u8; 32]> for ClusterKeys {
+    fn from(own: [u8; 32]) -> Self {
+        Self { own, second: None }
+    }
+}
+
+impl ClusterKeys {
+    /// Keys for one purpose, so that no signature fits another one.
+    pub(crate) fn derive(&self, purpose: &str) -> Self {
+        let derive = |key: [u8; 32]| blake3::derive_key(purpose, &key);
+        Self { own: derive(self.own), second: self.second.map(derive) }
+    }
+
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = &[u8; 32]> {
+        std::iter::once(&self.own).chain(&self.second)
+    }
+}

@@ -1,0 +1,77 @@
+//! A connection to another node, and signed calls over it.
+
+use super::trust::challenge_of;
+use super::{CONNECT_TIMEOUT, FRAME_BYTES_LIMIT, Trust};
+use arc_swap::ArcSwap;
+use hyper_util::rt::TokioIo;
+use mks_proto::v1::peer_client::PeerClient;
+use std::error::Error as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+
+/// It connects when it is used, and again after a failure.
+#[derive(Clone, Debug)]
+pub(super) struct Dialed {
+    pub(super) client: PeerClient<Channel>,
+    trust: Trust,
+    challenge: Arc<ArcSwap<String>>,
+}
+
+impl Dialed {
+    /// A node that is gone without a word, as after a power cut, is noticed within seconds.
+    pub(super) fn new(address: &str, trust: Trust) -> Result<Self, tonic::transport::Error> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(Duration::from_secs(2))
+            .keep_alive_timeout(Duration::from_secs(3))
+            .keep_alive_while_idle(true);
+        let (address, security, to) = (address.to_owned(), Arc::clone(&trust.security), trust.to);
+        let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+            let (address, security) = (address.clone(), Arc::clone(&security));
+            async move { security.connect(&address, to).await.map(TokioIo::new) }
+        }));
+        let client = PeerClient::new(channel)
+            .max_decoding_message_size(FRAME_BYTES_LIMIT)
+            .max_encoding_message_size(FRAME_BYTES_LIMIT);
+        Ok(Self { client, trust, challenge: Arc::default() })
+    }
+
+    /// A request with the response to the latest challenge.
+    pub(super) fn signed<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        self.trust.sign(request.metadata_mut(), &self.challenge.load());
+        request
+    }
+
+    /// Makes a unary call, and repeats it if the other node sends a challenge.
+    pub(super) async fn call<M: Clone, A, F>(
+        &self,
+        message: M,
+        call: impl Fn(PeerClient<Channel>, Request<M>) -> F,
+    ) -> Result<A, Status>
+    where
+        F: Future<Output = Result<Response<A>, Status>>,
+    {
+        let mut answer = call(self.client.clone(), self.signed(message.clone())).await;
+        if let Some(challenge) = answer.as_ref().err().and_then(challenge_of) {
+            self.challenge.store(Arc::new(challenge.to_owned()));
+            answer = call(self.client.clone(), self.signed(message)).await;
+        }
+        answer.map(Response::into_inner)
+    }
+}
+
+/// The innermost cause: "connection refused" says more than "transport error".
+pub(super) fn reason(status: &Status) -> String {
+    if status.code() == Code::Unimplemented {
+        return "the port is not a peer port (listen.peer); it may be the port for clients".to_owned();
+    }
+    // A node that answers says it in its own words.
+    let Some(mut error) = status.source() else { return status.message().to_owned() };
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}

@@ -1,0 +1,154 @@
+//! Connections: TLS or plain text on the same port, and their end when a certificate is revoked.
+
+use super::audit::{Event, Line, Source};
+use super::recent::Recent;
+use super::settings::setting_of;
+use super::{Security, lock, random};
+use crate::clock::wall_ms;
+use crate::fault::{Fault, Reason};
+use mks_logic::id::NodeId;
+use mks_tls::{Certificate, Port, Stream};
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+/// The first byte of every TLS connection, and of no HTTP request.
+const TLS_HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often an open connection checks whether its certificate is revoked. Each request checks that too.
+const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
+
+/// Clients and nodes without TLS. Each open connection holds a clone of its value.
+pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
+
+/// What a node knows about the other side of an accepted connection.
+#[derive(Debug)]
+pub struct Connection {
+    pub(super) security: Arc<Security>,
+    pub(super) address: IpAddr,
+    pub(crate) port: Port,
+    pub(crate) is_tls: bool,
+    pub(crate) certificate: Option<Certificate>,
+    /// The audit log has its login.
+    pub(super) has_logged_in: AtomicBool,
+    challenge: OnceLock<String>,
+    plain: OnceLock<Arc<()>>,
+}
+
+impl Connection {
+    pub(crate) fn new(security: Arc<Security>, port: Port, address: IpAddr) -> Self {
+        Self {
+            security,
+            address: address.to_canonical(),
+            port,
+            is_tls: false,
+            certificate: None,
+            has_logged_in: AtomicBool::new(false),
+            challenge: OnceLock::new(),
+            plain: OnceLock::new(),
+        }
+    }
+
+    /// A random text that no other connection has.
+    pub(crate) fn challenge(&self) -> &str {
+        self.challenge.get_or_init(|| format!("{:032x}", u128::from_be_bytes(random())))
+    }
+
+    /// Refuses plain text where TLS is required, and counts it where TLS is only accepted.
+    pub(crate) fn check_transport(&self) -> Result<(), Fault> {
+        let security = &self.security;
+        if self.is_tls || security.settings.tls.cert.is_none() {
+            return Ok(());
+        }
+        if security.settings.tls.is_required(self.port) {
+            let remedy = match self.port {
+                Port::Client => "Give the client the CA certificate (mks --tls-ca FILE, or --certs DIR)",
+                Port::Http => "Use https://",
+                Port::Peer => "Give the calling node a [tls] section",
+            };
+            return Err(Fault::new(Reason::TlsRequired, format!("this port requires TLS. Nothing was done. {remedy}")));
+        }
+        self.plain.get_or_init(|| {
+            security.counters.plain.fetch_add(1, Ordering::Relaxed);
+            Arc::clone(lock(&security.plain).touch((self.port, self.address), wall_ms()))
+        });
+        Ok(())
+    }
+
+    pub(super) fn may_carry_secrets(&self) -> bool {
+        self.is_tls || self.address.is_loopback() || self.security.settings.policy.insecure == Some(true)
+    }
+
+    /// Adds a refused handshake, or a refused call of a node, to the audit log.
+    pub(crate) fn record_refusal(&self, why: &str) {
+        let credential = self.certificate.as_ref().map(|certificate| format!("certificate {}", certificate.key));
+        let (address, method) = (self.address, setting_of(self.port));
+        let source = Source { user: None, credential, address, method, operation: None, keyspace: None };
+        let line = Line::new(Event::Refused, source, Reason::Unauthenticated.word());
+        self.security.counters.refused.fetch_add(1, Ordering::Relaxed);
+        self.security.record(Line { detail: Some(why.to_owned()), ..line });
+    }
+}
+
+impl Security {
+    /// Answers the TLS handshake, if the other side begins one. After a refusal, the error has the socket.
+    pub(crate) async fn accept(
+        self: &Arc<Self>,
+        port: Port,
+        socket: TcpStream,
+    ) -> Result<(Stream, Arc<Connection>), Option<TcpStream>> {
+        let mut connection = Connection::new(Arc::clone(self), port, socket.peer_addr().map_err(|_| None)?.ip());
+        let Some(tls) = self.tls.load_full() else { return Ok((socket.into(), Arc::new(connection))) };
+        let handshake = async {
+            let mut first = [0];
+            let is_tls = socket.peek(&mut first).await.is_ok() && first == [TLS_HANDSHAKE];
+            if is_tls { tls.accept(port, socket).await } else { Ok(socket.into()) }
+        };
+        let mut stream =
+            timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| None)?.map_err(|(error, socket)| {
+                if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidData) {
+                    let (from, port) = (connection.address, setting_of(port));
+                    tracing::debug!(%from, port, %error, "a TLS handshake failed");
+                    connection.record_refusal(&format!("the TLS handshake failed: {error}"));
+                }
+                Some(socket)
+            })?;
+        connection.is_tls = stream.plain().is_none();
+        connection.certificate = self.end_at_revocation(&mut stream);
+        Ok((stream, Arc::new(connection)))
+    }
+
+    /// Connects to the peer port of the node `expected`, or of any node.
+    pub(crate) async fn connect(self: &Arc<Self>, address: &str, expected: Option<NodeId>) -> io::Result<Stream> {
+        let plain = async || Stream::socket(address).await.map(Stream::from);
+        let Some(tls) = self.tls.load_full() else { return plain().await };
+        let mut stream = match tls.connect(address, expected.map(|node| node.0)).await {
+            Err(error) if mks_tls::is_unspoken(&error) && !self.settings.tls.is_required(Port::Peer) => {
+                return plain().await;
+            }
+            connected => connected?,
+        };
+        if self.end_at_revocation(&mut stream).is_some_and(|certificate| self.is_revoked(certificate.key)) {
+            return Err(io::Error::new(ErrorKind::PermissionDenied, "its certificate is revoked"));
+        }
+        Ok(stream)
+    }
+
+    /// Ties a connection to the certificate of its other side, and returns that.
+    fn end_at_revocation(self: &Arc<Self>, stream: &mut Stream) -> Option<Certificate> {
+        let certificate = stream.certificate()?;
+        let (security, key) = (Arc::clone(self), certificate.key);
+        stream.end_when(async move {
+            // The first period lets a client with a revoked certificate receive the reason.
+            sleep(REVOCATION_PERIOD).await;
+            while !security.is_revoked(key) {
+                sleep(REVOCATION_PERIOD).await;
+            }
+        });
+        Some(certificate)
+    }
+}

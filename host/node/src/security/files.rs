@@ -1,0 +1,121 @@
+//! Files that a running node reads again: its certificates, and the block file.
+
+use super::bearer::{Proof, token_id};
+use super::{Security, lock};
+use anyhow::{Context as _, ensure};
+use mks_logic::cluster::access::Credential;
+use mks_proto::moment;
+use mks_tls::KeyId;
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const READ_PERIOD: Duration = Duration::from_secs(1);
+
+/// The content of `security.blocked_file`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Blocked {
+    users: BTreeSet<String>,
+    tokens: BTreeSet<u64>,
+    pub(super) keys: BTreeSet<u128>,
+}
+
+impl Blocked {
+    /// A file that does not exist blocks nothing.
+    pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(path) = path else { return Ok(Self::default()) };
+        let bytes = match std::fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.with_context(|| format!("the block file {} can't be read", path.display()))?,
+        };
+        ensure!(!bytes.contains(&0), "the block file {} is not UTF-8 text; save it as that", path.display());
+        Ok(Self::parse(&String::from_utf8_lossy(&bytes)))
+    }
+
+    fn parse(text: &str) -> Self {
+        let lines = text.split(['\n', '\r']).filter_map(|line| line.split('#').next());
+        let words = lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)));
+        let users: BTreeSet<String> = words.filter(|word| !word.is_empty()).map(str::to_ascii_lowercase).collect();
+        Self {
+            tokens: users.iter().filter_map(|word| token_id(word)).collect(),
+            keys: users.iter().filter_map(|word| word.parse().ok()).map(|KeyId(key)| key).collect(),
+            users,
+        }
+    }
+
+    pub(super) fn lists(&self, proof: &Proof) -> bool {
+        self.users.contains(&proof.user)
+            || matches!(&proof.credential, Credential::Token(id) if self.tokens.contains(id))
+            || matches!(&proof.credential, Credential::Certificate { key, .. } if self.keys.contains(key))
+    }
+}
+
+/// The content of the TLS files that are in use.
+type Loaded = [Option<Vec<u8>>; 3];
+
+impl Security {
+    /// Reads the files now, and not only after the next period.
+    pub(crate) fn reload_now(&self) {
+        self.reload.notify_one();
+    }
+
+    /// Follows changes of the files, and logs each warning when it first appears.
+    pub(crate) async fn watch_files(self: Arc<Self>) {
+        let (mut loaded, mut logged) = (Loaded::default(), Vec::new());
+        loop {
+            let security = Arc::clone(&self);
+            loaded = tokio::task::spawn_blocking(move || security.reload(loaded)).await.unwrap_or_default();
+            let warnings = self.lasting_warnings();
+            warnings.iter().filter(|new| !logged.contains(*new)).for_each(|warning| tracing::warn!("{warning}"));
+            logged = warnings;
+            drop(tokio::time::timeout(READ_PERIOD, self.reload.notified()).await);
+        }
+    }
+
+    fn reload(&self, mut loaded: Loaded) -> Loaded {
+        let mut problems = Vec::new();
+        match Blocked::read(self.settings.policy.blocked_file.as_deref()) {
+            Ok(blocked) if blocked == **self.blocked.load() => {}
+            Ok(blocked) => {
+                let entries = blocked.users.len();
+                self.blocked.store(Arc::new(blocked));
+                tracing::info!(entries, "loaded the block file");
+            }
+            Err(error) => problems.push(format!("the previous block list stays in use: {error:#}")),
+        }
+        let tls = &self.settings.tls;
+        let present = [&tls.cert, &tls.key, &tls.ca].map(|path| std::fs::read(path.as_ref()?).ok());
+        match if present == loaded { Ok(None) } else { tls.load(self.node) } {
+            Ok(None) => {}
+            Ok(Some(tls)) => {
+                let (key, expires) = (tls.certificate.key, moment(tls.certificate.not_after_s * 1_000));
+                self.tls.store(Some(Arc::new(tls)));
+                tracing::info!(%key, expires, "loaded the TLS certificate");
+                loaded = present;
+            }
+            Err(error) => problems.push(format!("the previous TLS certificate stays in use: {error}")),
+        }
+        let mut known = lock(&self.file_problems);
+        // The text of a problem may have the time of day, so only a change of their number is logged.
+        if known.len() != problems.len() {
+            problems.iter().for_each(|problem| tracing::warn!("{problem}"));
+        }
+        *known = problems;
+        loaded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_file_is_read_as_people_write_it() {
+        let text = format!("\u{feff}Ada, \"bob\" # not eve\r\n\r\n mks2.00000000000000aB.secret\r{:032x}", 7);
+        let blocked = Blocked::parse(&text);
+        assert!(blocked.users.contains("ada") && blocked.users.contains("bob") && !blocked.users.contains("eve"));
+        assert_eq!((blocked.tokens, blocked.keys), ([0xab].into(), [7].into()));
+    }
+}

@@ -1,0 +1,130 @@
+//! Which clients and nodes get in, and what they may do. docs/design/security.md has the reasons.
+//!
+//! A request passes three stages. Its [`Connection`] has TLS and perhaps a certificate. Its [`Caller`] has a verified
+//! credential and a [`Method`]. A [`Permit`] has the caller's rights in the latest state, for one operation.
+
+mod audit;
+pub mod bearer;
+mod caller;
+mod connection;
+mod denial;
+mod files;
+mod methods;
+mod passwords;
+mod permit;
+mod rates;
+mod recent;
+mod report;
+pub mod settings;
+
+pub use caller::Caller;
+pub use connection::Connection;
+pub use methods::{METHODS, Method};
+pub(crate) use permit::Action;
+pub use permit::Permit;
+
+use crate::keys::ClusterKeys;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use audit::{Audit, Source};
+use bearer::Signer;
+use connection::PlainClients;
+use files::Blocked;
+use mks_logic::cluster::State;
+use mks_logic::id::NodeId;
+use mks_tls::{KeyId, NodeTls};
+use passwords::Passwords;
+use rand::TryRng as _;
+use rates::Rates;
+use recent::Recent;
+use report::Counters;
+use settings::Settings;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::{Notify, watch};
+
+/// What all ports of a node share.
+pub struct Security {
+    node: NodeId,
+    settings: Settings,
+    signer: Signer,
+    /// Straight from the epoch log: the pump's copy can be older.
+    states: OnceLock<watch::Receiver<Arc<State>>>,
+    tls: ArcSwapOption<NodeTls>,
+    blocked: ArcSwap<Blocked>,
+    /// Why changed files are not in use.
+    file_problems: Mutex<Vec<String>>,
+    reload: Notify,
+    passwords: Passwords,
+    rates: Rates,
+    audit: Audit,
+    would_refuse: Mutex<Recent<Source, u64>>,
+    plain: Mutex<PlainClients>,
+    counters: Counters,
+}
+
+impl std::fmt::Debug for Security {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Security").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+impl Security {
+    /// Loads the certificates and the block file.
+    ///
+    /// # Errors
+    /// When one of these files can't be used.
+    pub fn open(node: NodeId, settings: Settings, keys: &ClusterKeys) -> anyhow::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            node,
+            signer: Signer::new(keys),
+            states: OnceLock::new(),
+            tls: ArcSwapOption::from_pointee(settings.tls.load(node)?),
+            blocked: ArcSwap::from_pointee(Blocked::read(settings.policy.blocked_file.as_deref())?),
+            file_problems: Mutex::default(),
+            reload: Notify::new(),
+            passwords: Passwords::new(),
+            rates: Rates::default(),
+            audit: Audit::new(node, &settings),
+            would_refuse: Mutex::default(),
+            plain: Mutex::default(),
+            counters: Counters::default(),
+            settings,
+        }))
+    }
+
+    /// Without TLS, and without an epoch log.
+    #[cfg(test)]
+    pub(crate) fn of_test(node: u64) -> Arc<Self> {
+        Self::open(NodeId(node), Settings::default(), &[7; 32].into()).expect("it reads no file")
+    }
+
+    /// Takes users and rights from the epoch log from now on.
+    pub fn follow(&self, states: watch::Receiver<Arc<State>>) {
+        self.states.get_or_init(|| states);
+    }
+
+    /// The latest state that this node has applied.
+    pub(crate) fn state(&self) -> Arc<State> {
+        self.states.get().map_or_else(Arc::default, |states| Arc::clone(&states.borrow()))
+    }
+
+    /// Whether the certificates of a key are revoked in the cluster, or blocked on this node.
+    pub(crate) fn is_revoked(&self, key: KeyId) -> bool {
+        self.state().access.revoked.contains(&key.0) || self.blocked.load().keys.contains(&key.0)
+    }
+
+    /// Waits a short time until the audit log is written.
+    pub(crate) async fn close(&self) {
+        self.audit.flush().await;
+    }
+}
+
+/// Secret random bytes.
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    rand::rngs::SysRng.try_fill_bytes(&mut bytes).expect("getrandom(2) does not fail on a system that has booted");
+    bytes
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

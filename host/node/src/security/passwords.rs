@@ -1,0 +1,173 @@
+//! Password hashes (argon2id, 19 MiB, 2 passes), and the bounds on what guessing can cost and achieve.
+
+use super::denial::Denial;
+use super::recent::Recent;
+use super::{Security, lock, random};
+use crate::fault::Fault;
+use argon2::Argon2;
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
+
+const CHARACTERS_MIN: usize = 8;
+const BYTES_MAX: usize = 1_024;
+const HASHING_MAX: usize = 2;
+const WAITING_MAX: usize = 64;
+/// After this number of failures, an address gets one try a second for that user. No account is ever locked.
+const FAILURES_FREE: u32 = 10;
+const THROTTLE_MS: u64 = 1_000;
+/// Failures count until there was none for this time.
+const FAILURES_KEPT_MS: u64 = 60_000;
+/// HTTP Basic sends the password with each request, so a right one is remembered for this time.
+const REMEMBERED_MS: u64 = 300_000;
+
+/// The digest of a user's name, and an address.
+type Guesser = ([u8; 32], IpAddr);
+
+/// One try to log in.
+pub(super) struct Attempt<'a> {
+    pub(super) user: &'a str,
+    pub(super) password: &'a str,
+    pub(super) from: IpAddr,
+    pub(super) now_ms: u64,
+}
+
+pub(super) struct Passwords {
+    hashing: Arc<Semaphore>,
+    waiting: Semaphore,
+    failures: Mutex<Recent<Guesser, u32>>,
+    /// Digests of a stored hash together with its password.
+    remembered: Mutex<Recent<[u8; 32], ()>>,
+    digest_key: [u8; 32],
+}
+
+impl Passwords {
+    pub(super) fn new() -> Self {
+        Self {
+            hashing: Arc::new(Semaphore::new(HASHING_MAX)),
+            waiting: Semaphore::new(WAITING_MAX),
+            failures: Mutex::default(),
+            remembered: Mutex::default(),
+            digest_key: random(),
+        }
+    }
+
+    /// Compares a password with the stored hash. Without one it fails, and takes just as long.
+    pub(super) async fn verify(&self, attempt: Attempt<'_>, stored: Option<&str>) -> Result<(), Denial> {
+        let Attempt { user, password, from, now_ms } = attempt;
+        if user.len().max(password.len()) > BYTES_MAX {
+            return Err(Denial::Password);
+        }
+        let (source, pair) = ((self.digest(user, ""), from), self.digest(stored.unwrap_or_default(), password));
+        let is_remembered = || self.check_throttle(&source, now_ms).map(|()| self.remembers(&pair, now_ms));
+        if is_remembered()? {
+            return Ok(());
+        }
+        let turn = self.turn().await?;
+        // Parallel tries may have found the password right, or wrong too often, while this one waited.
+        if is_remembered()? {
+            return Ok(());
+        }
+        // A try counts as failed until it has succeeded, so cancelled tries are throttled too.
+        self.count_failure(source, now_ms);
+        let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
+        let (is_right, _turn) = compute(turn, move || matches(&password, stored.as_deref())).await?;
+        if !is_right {
+            return Err(Denial::Password);
+        }
+        *lock(&self.failures).touch(source, now_ms) = 0;
+        lock(&self.remembered).touch(pair, now_ms);
+        Ok(())
+    }
+
+    fn check_throttle(&self, source: &Guesser, now_ms: u64) -> Result<(), Denial> {
+        match lock(&self.failures).get(source) {
+            Some(failed) if failed.value >= FAILURES_FREE && failed.is_within(THROTTLE_MS, now_ms) => {
+                Err(Denial::Throttled)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A password stays remembered while it is in use, so a busy client never waits for a hash again.
+    fn remembers(&self, pair: &[u8; 32], now_ms: u64) -> bool {
+        let mut remembered = lock(&self.remembered);
+        let is_known = remembered.get(pair).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
+        if is_known {
+            remembered.touch(*pair, now_ms);
+        }
+        is_known
+    }
+
+    fn count_failure(&self, source: Guesser, now_ms: u64) {
+        let mut failures = lock(&self.failures);
+        let before = failures.get(&source).filter(|failed| failed.is_within(FAILURES_KEPT_MS, now_ms));
+        *failures.touch(source, now_ms) = before.map_or(1, |failed| failed.value.saturating_add(1));
+    }
+
+    fn digest(&self, first: &str, second: &str) -> [u8; 32] {
+        blake3::keyed_hash(&self.digest_key, format!("{first}\n{second}").as_bytes()).into()
+    }
+
+    async fn turn(&self) -> Result<Turn, Denial> {
+        let _waiting = self.waiting.try_acquire().map_err(|_| Denial::Busy)?;
+        Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| Denial::Busy)
+    }
+}
+
+/// The thread holds the turn, so a client that cancels its call frees none.
+async fn compute<T: Send + 'static>(
+    turn: Turn,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<(T, Turn), Denial> {
+    tokio::task::spawn_blocking(move || (work(), turn)).await.map_err(|_| Denial::Busy)
+}
+
+impl Security {
+    /// The hash of a new password, as a PHC string.
+    pub(crate) async fn hash_password(&self, password: String) -> Result<String, Fault> {
+        if password.len() > BYTES_MAX || password.chars().count() < CHARACTERS_MIN {
+            return Err(Fault::invalid(format!(
+                "a password has at least {CHARACTERS_MIN} characters and at most {BYTES_MAX} bytes. Nothing was changed"
+            )));
+        }
+        let (hashed, _) = compute(self.passwords.turn().await?, move || hash(&password)).await?;
+        Ok(hashed.ok_or(Denial::Busy)?)
+    }
+}
+
+/// `None`: there is no memory for it.
+fn hash(password: &str) -> Option<String> {
+    Some(Argon2::default().hash_password_with_salt(password.as_bytes(), &random::<16>()).ok()?.to_string())
+}
+
+fn matches(password: &str, stored: Option<&str>) -> bool {
+    let Some(stored) = stored else {
+        std::hint::black_box(hash(password));
+        return false;
+    };
+    Argon2::default().verify_password(password.as_bytes(), stored).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn guessing_is_throttled_for_one_address_and_locks_no_account() {
+        let (passwords, stored) = (Passwords::new(), hash("the right one").unwrap());
+        assert!(stored.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{stored}");
+        let attempt = |password, host, now_ms| Attempt { user: "ada", password, from: [10, 0, 0, host].into(), now_ms };
+        let verify = async |attempt| passwords.verify(attempt, Some(&stored)).await;
+        for _ in 0..FAILURES_FREE {
+            assert_eq!(verify(attempt("a guess", 1, 0)).await, Err(Denial::Password));
+        }
+        let workers = futures_util::future::join_all((0..50).map(|_| verify(attempt("the right one", 2, 0))));
+        assert_eq!(workers.await, [Ok(()); 50], "many workers of one machine log in at once");
+        assert_eq!(verify(attempt("the right one", 1, 999)).await, Err(Denial::Throttled));
+        assert_eq!(verify(attempt("the right one", 1, 1_000)).await, Ok(()));
+        let removed = passwords.verify(attempt("the right one", 2, 1_000), None).await;
+        assert_eq!(removed, Err(Denial::Password), "a remembered password ends with its hash");
+    }
+}

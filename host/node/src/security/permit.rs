@@ -1,0 +1,193 @@
+//! Authorization: what a caller may do now.
+
+mod data;
+
+use super::audit::{Event, Line, Source};
+use super::bearer::Proof;
+use super::caller::Caller;
+use super::denial::Denial;
+use super::lock;
+use super::methods::Rule;
+use crate::clock::wall_ms;
+use crate::fault::{Fault, Reason};
+use mks_logic::cluster::access::{Credential, Mode, Right, Rights};
+use mks_logic::cluster::{NAME_BYTES_MAX, State};
+use mks_logic::event::OpError;
+use std::sync::atomic::Ordering;
+
+/// An operation on a keyspace: its name in the audit log, and the right that it needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Action(&'static str, Right);
+
+impl Action {
+    pub(crate) const GET: Self = Self("get", Right::Read);
+    pub(crate) const VIEW: Self = Self("view", Right::Read);
+    pub(crate) const RANGE: Self = Self("range", Right::Read);
+    pub(crate) const SCAN: Self = Self("scan", Right::Read);
+    pub(crate) const WATCH: Self = Self("watch", Right::Read);
+    pub(crate) const LOCATE: Self = Self("locate", Right::Read);
+    pub(crate) const PUT: Self = Self("put", Right::Write);
+    pub(crate) const DELETE: Self = Self("delete", Right::Write);
+    pub(crate) const APPLY: Self = Self("apply", Right::Write);
+    pub(crate) const CONFIGURE: Self = Self("configure", Right::Admin);
+}
+
+/// The rights of a caller in one state. It must not be kept across a wait.
+#[derive(Debug)]
+pub struct Permit<'a> {
+    caller: &'a Caller,
+    state: &'a State,
+    /// That of the cluster, or `On` where the node's own settings demand it.
+    mode: Mode,
+    /// A joining node replays the log through states that had no users yet. So it trusts none before its own entry.
+    knows_rights: bool,
+    pub(super) rights: Result<Rights<'a>, Denial>,
+}
+
+impl Caller {
+    /// The caller's rights in [`Self::state`].
+    pub(crate) fn permit<'a>(&'a self, state: &'a State) -> Permit<'a> {
+        let (node, policy) = (self.security().node, &self.security().settings.policy);
+        let has_joined = state.members.contains_key(&node) || state.removed.contains_key(&node);
+        let awaits_users = policy.users && (!has_joined || state.ring.is_none() && state.access.revision == 0);
+        let is_strict = policy.insecure == Some(false) && !self.connection.address.is_loopback();
+        let rights = self.rights(state);
+        let is_root = rights.is_ok() && matches!(self.proof, Ok(Proof { credential: Credential::Root, .. }));
+        // Otherwise any client could give itself a user before rights are enforced.
+        let manages_users = self.method.rule == Rule::Cluster(Right::Users);
+        Permit {
+            caller: self,
+            state,
+            mode: if awaits_users || is_strict || manages_users { Mode::On } else { state.access.mode },
+            knows_rights: is_root || has_joined && !awaits_users,
+            rights,
+        }
+    }
+
+    fn rights<'a>(&self, state: &'a State) -> Result<Rights<'a>, Denial> {
+        let proof = self.proof.as_ref().map_err(|denial| *denial)?;
+        if let Some(expires_ms) = proof.expires_ms.filter(|expires_ms| *expires_ms <= wall_ms()) {
+            return Err(Denial::Expired(expires_ms));
+        }
+        if self.security().blocked.load().lists(proof) {
+            return Err(Denial::Blocked);
+        }
+        state.access.rights(&proof.credential).ok_or(Denial::Revoked)
+    }
+}
+
+impl<'a> Permit<'a> {
+    /// Checks what the method needs, before its request is read.
+    pub(super) fn enter(&self) -> Result<(), Fault> {
+        let source = || self.caller.source();
+        match self.caller.method.rule {
+            Rule::Public | Rule::Login => Ok(()),
+            Rule::Keyspace | Rule::Unlisted if !self.enforces() => Ok(()),
+            Rule::User | Rule::Keyspace => self.decide(None, "", source),
+            Rule::Cluster(right) => self.decide(Some(right), "", source),
+            Rule::Unlisted => {
+                self.authenticated()?;
+                let message = "permission denied: this node does not know the method or path. Check its spelling";
+                Err(self.caller.refuse(source(), Fault::new(Reason::Forbidden, message)))
+            }
+        }
+    }
+
+    /// Checks an operation on a keyspace. The answer does not depend on whether the keyspace exists.
+    pub(crate) fn require(&self, action: Action, keyspace: &str) -> Result<(), Fault> {
+        self.decide(Some(action.1), keyspace, || self.source(action, keyspace))
+    }
+
+    /// Whether requests without a right are refused.
+    pub(crate) fn enforces(&self) -> bool {
+        self.mode == Mode::On
+    }
+
+    /// Whether an answer may have a part that needs this right. Nothing is recorded.
+    pub(crate) fn shows(&self, right: Right, keyspace: &str) -> bool {
+        !self.enforces() || self.rights.is_ok_and(|rights| rights.allows(right, keyspace))
+    }
+
+    /// Whether the caller may know that a keyspace exists.
+    pub(crate) fn shows_keyspace(&self, name: &str) -> bool {
+        [Right::Observe, Right::Read, Right::Write, Right::Admin].into_iter().any(|right| self.shows(right, name))
+    }
+
+    /// Demands a valid credential in every mode.
+    pub(crate) fn authenticated(&self) -> Result<(&'a Proof, Rights<'a>), Fault> {
+        self.check_known()?;
+        match (&self.caller.proof, self.rights) {
+            (Ok(proof), Ok(rights)) => Ok((proof, rights)),
+            (&Err(denial), _) | (_, Err(denial)) => Err(self.caller.refuse(self.caller.source(), denial.into())),
+        }
+    }
+
+    /// The name for the history. What a client says about itself counts only while access control is off.
+    pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
+        if self.enforces() {
+            self.enter()?;
+        }
+        let anonymous = if self.mode == Mode::Off { unproven } else { "(anonymous)" };
+        Ok(self.user().unwrap_or(anonymous).to_owned())
+    }
+
+    fn user(&self) -> Option<&'a str> {
+        self.rights.ok().and(self.caller.proof.as_ref().ok()).map(|proof| proof.user.as_str())
+    }
+
+    fn check_known(&self) -> Result<(), Fault> {
+        if self.knows_rights {
+            return Ok(());
+        }
+        let forming = self.state.forming().map(|(joined, expected)| OpError::Forming { joined, expected });
+        Err(forming.unwrap_or(OpError::NotAdmitted).into())
+    }
+
+    /// Without a `right`, a valid credential is enough.
+    fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> Source) -> Result<(), Fault> {
+        // An operator must see why a node does not join.
+        if self.enforces() || !matches!(right, None | Some(Right::Observe)) {
+            self.check_known()?;
+        }
+        let fault = match (self.rights, right) {
+            _ if self.mode == Mode::Off => return Ok(()),
+            (Err(Denial::Missing), Some(Right::Users)) => Fault::new(
+                Reason::Unauthenticated,
+                "authentication required: use an administrator's credential, or the cluster key (mks --cluster-key FILE)",
+            ),
+            (Err(denial), _) => denial.into(),
+            (Ok(rights), Some(right)) if !rights.allows(right, keyspace) => self.forbidden(right, keyspace),
+            (Ok(_), _) => return Ok(()),
+        };
+        if self.enforces() {
+            return Err(self.caller.refuse(source(), fault));
+        }
+        let security = self.caller.security();
+        security.counters.would_refuse.fetch_add(1, Ordering::Relaxed);
+        *lock(&security.would_refuse).touch(source(), wall_ms()) += 1;
+        security.record(Line::new(Event::WouldRefuse, source(), fault.reason.word()));
+        Ok(())
+    }
+
+    fn forbidden(&self, right: Right, keyspace: &str) -> Fault {
+        let user = self.user().unwrap_or_default();
+        let is_token = matches!(self.caller.proof, Ok(Proof { credential: Credential::Token(_), .. }));
+        let holder = if is_token { "this token of " } else { "" };
+        let place = if right.is_on_keyspaces() { format!(" on keyspace {:?}", cut(keyspace)) } else { String::new() };
+        let message = format!(
+            "permission denied: {holder}{user} lacks the right `{}`{place}. Nothing was done. Ask an administrator \
+             for a role that grants it",
+            right.word()
+        );
+        Fault::new(Reason::Forbidden, message)
+    }
+
+    fn source(&self, action: Action, keyspace: &str) -> Source {
+        Source { operation: Some(action.0), keyspace: Some(cut(keyspace).to_owned()), ..self.caller.source() }
+    }
+}
+
+/// A client can send a name of any length.
+fn cut(keyspace: &str) -> &str {
+    &keyspace[..keyspace.floor_char_boundary(NAME_BYTES_MAX)]
+}

@@ -1,0 +1,137 @@
+//! What follows the check of a data request: its rate limit, its lines in the audit log, and the checks of its stream.
+
+use super::{Action, Permit};
+use crate::fault::{Fault, Reason};
+use crate::security::audit::{Event, Line};
+use crate::security::caller::Caller;
+use crate::security::rates::{Cost, Exceeded};
+use bytes::Bytes;
+use futures_util::stream::{BoxStream, Stream, StreamExt as _, try_unfold};
+use mks_logic::cluster::access::{RateLimits, matches_pattern};
+use mks_logic::event::{Answer, Operation, Reply};
+use mks_logic::id::{Key, KeyspaceId};
+use mks_logic::page::Listed;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// A throttled stream looks at its user's limits again after this time at the latest.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// One key or one span of a request.
+struct Touch<'a> {
+    action: Action,
+    keyspace: KeyspaceId,
+    key: Option<&'a Key>,
+    bytes: usize,
+}
+
+fn for_each_touch(operation: &Operation, mut visit: impl FnMut(Touch<'_>)) {
+    fn of_key<'a>(action: Action, key: &'a Key, payload: Option<&Bytes>) -> Touch<'a> {
+        let bytes = key.partition_key.len() + key.sort_key.len() + payload.map_or(0, Bytes::len);
+        Touch { action, keyspace: key.keyspace, key: Some(key), bytes }
+    }
+    let of_span = |action, keyspace| Touch { action, keyspace, key: None, bytes: 0 };
+    match operation {
+        Operation::Get { key } => visit(of_key(Action::GET, key, None)),
+        Operation::Put { key, value } => visit(of_key(Action::PUT, key, Some(value))),
+        Operation::Delete { key } => visit(of_key(Action::DELETE, key, None)),
+        Operation::Apply { key, operation } => visit(of_key(Action::APPLY, key, Some(operation))),
+        Operation::View { key, question } => visit(of_key(Action::VIEW, key, Some(question))),
+        Operation::List(listing) if listing.scans => visit(of_span(Action::SCAN, listing.span.keyspace)),
+        Operation::List(listing) => visit(of_span(Action::RANGE, listing.span.keyspace)),
+        Operation::Watch(poll) => visit(of_span(Action::WATCH, poll.span.keyspace)),
+        Operation::Batch { items } => {
+            for item in items {
+                let action = if item.value.is_some() { Action::PUT } else { Action::DELETE };
+                visit(of_key(action, &item.key, item.value.as_ref()));
+            }
+        }
+    }
+}
+
+impl Permit<'_> {
+    /// Applies the user's rate limits to a checked operation, and audits it if its keyspace is in `audit.data`.
+    pub(crate) fn start(&self, operation: &Operation) -> Result<(), Fault> {
+        let cost = || {
+            let mut cost = Cost::default();
+            for_each_touch(operation, |touch| {
+                cost.operations += 1;
+                cost.bytes += touch.bytes;
+            });
+            cost
+        };
+        self.spend(cost).map_err(|exceeded| self.rate_limited(exceeded))?;
+        if !self.caller.security().settings.audit.data.is_empty() {
+            for_each_touch(operation, |touch| self.audit(&touch));
+        }
+        Ok(())
+    }
+
+    fn spend(&self, cost: impl FnOnce() -> Cost) -> Result<(), Exceeded> {
+        let limits = self.rights.map(|rights| rights.limits()).unwrap_or_default();
+        let is_limited = self.enforces() && limits != RateLimits::default();
+        self.caller.is_limited.store(is_limited, Ordering::Relaxed);
+        let Some(user) = self.user().filter(|_| is_limited) else { return Ok(()) };
+        self.caller.security().rates.admit(user, limits, cost(), Instant::now())
+    }
+
+    fn rate_limited(&self, Exceeded { rate, unit, wait }: Exceeded) -> Fault {
+        let (user, wait_ms) = (self.user().unwrap_or_default(), wait.as_millis() + 1);
+        let message = format!(
+            "rate limit exceeded: {user} may use {rate} {unit} per second on this node. Nothing was done. Retry in \
+             {wait_ms} ms, or ask an administrator for a higher limit"
+        );
+        self.caller.refuse(self.caller.source(), Fault::new(Reason::RateLimited, message))
+    }
+
+    fn audit(&self, touch: &Touch<'_>) {
+        let (security, name) = (self.caller.security(), self.name_of(touch.keyspace));
+        if security.settings.audit.data.iter().any(|pattern| matches_pattern(pattern, name)) {
+            let key_hash = touch.key.map(|key| blake3::hash(&key.partition_key).to_hex()[..16].to_owned());
+            security.record(Line { key_hash, ..Line::new(Event::Data, self.source(touch.action, name), "OK") });
+        }
+    }
+
+    fn name_of(&self, keyspace: KeyspaceId) -> &str {
+        self.state.keyspaces.get(&keyspace).map_or("", |keyspace| &keyspace.name)
+    }
+}
+
+impl Caller {
+    /// Counts the bytes of an answer towards the user's rate limit.
+    pub(crate) fn charge(&self, reply: &Reply) {
+        if self.is_limited.load(Ordering::Relaxed)
+            && let Ok(proof) = &self.proof
+        {
+            self.security().rates.charge(&proof.user, reply.as_ref().map_or(0, Answer::read_bytes));
+        }
+    }
+
+    /// Checks the right again before each part of a scan or a watch, and slows the stream to the user's rate limit.
+    pub(crate) fn guard<T: Send + 'static>(
+        self: Arc<Self>,
+        (action, keyspace): (Action, KeyspaceId),
+        parts: impl Stream<Item = Result<T, Fault>> + Unpin + Send + 'static,
+        items: fn(&T) -> &[Listed],
+    ) -> BoxStream<'static, Result<T, Fault>> {
+        let name = self.permit(&self.state()).name_of(keyspace).to_owned();
+        let guarded = try_unfold((self, name, parts), move |(caller, name, mut parts)| async move {
+            let Some(part) = parts.next().await.transpose()? else { return Ok(None) };
+            while let Some(pause) = caller.pause_before(action, &name, items(&part))? {
+                tokio::time::sleep(pause.min(PAUSE_MAX)).await;
+            }
+            Ok(Some((part, (caller, name, parts))))
+        });
+        guarded.boxed()
+    }
+
+    /// `None`: the items may be sent now, and are counted.
+    fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
+        let state = self.state();
+        let permit = self.permit(&state);
+        permit.require(action, keyspace)?;
+        let cost = || Cost { operations: 0, bytes: items.iter().map(Listed::bytes).sum() };
+        Ok(permit.spend(cost).err().map(|exceeded| exceeded.wait))
+    }
+}

@@ -1,0 +1,107 @@
+//! Rate limits of users on this node: token buckets that hold one second.
+//!
+//! A bucket can go into debt. The size of an answer is only known afterwards, and one value may exceed the rate.
+
+use super::lock;
+use mks_logic::cluster::access::RateLimits;
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+/// What a request or an answer takes from the buckets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cost {
+    pub(super) operations: usize,
+    pub(super) bytes: usize,
+}
+
+/// A limit that a user has reached.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Exceeded {
+    pub(super) rate: u64,
+    pub(super) unit: &'static str,
+    /// Until the next request is admitted.
+    pub(super) wait: Duration,
+}
+
+/// What is missing from the two buckets of a user.
+#[derive(Debug)]
+struct Spent {
+    operations: f64,
+    bytes: f64,
+    at: Instant,
+}
+
+impl Spent {
+    fn refill(&mut self, limits: RateLimits, now: Instant) {
+        let seconds = now.saturating_duration_since(self.at).as_secs_f64();
+        let left = |spent: f64, rate: u64| if rate == 0 { 0.0 } else { (spent - seconds * rate as f64).max(0.0) };
+        self.operations = left(self.operations, limits.operations_per_second);
+        self.bytes = left(self.bytes, limits.bytes_per_second);
+        self.at = self.at.max(now);
+    }
+
+    fn check(&self, limits: RateLimits) -> Result<(), Exceeded> {
+        let check = |spent: f64, rate: u64, unit| match spent + 1.0 - rate as f64 {
+            debt if rate > 0 && debt > 0.0 => {
+                Err(Exceeded { rate, unit, wait: Duration::from_secs_f64(debt / rate as f64) })
+            }
+            _ => Ok(()),
+        };
+        check(self.bytes, limits.bytes_per_second, "bytes")?;
+        check(self.operations, limits.operations_per_second, "operations")
+    }
+
+    fn add(&mut self, cost: Cost) {
+        self.operations += cost.operations as f64;
+        self.bytes += cost.bytes as f64;
+    }
+}
+
+/// Only users with a limit have an entry.
+#[derive(Debug, Default)]
+pub(super) struct Rates(Mutex<HashMap<String, Spent>>);
+
+impl Rates {
+    /// Takes the cost, unless a bucket is empty.
+    pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), Exceeded> {
+        let mut users = lock(&self.0);
+        let spent = users.entry(user.to_owned()).or_insert(Spent { operations: 0.0, bytes: 0.0, at: now });
+        spent.refill(limits, now);
+        spent.check(limits).map(|()| spent.add(cost))
+    }
+
+    /// Takes the bytes of an answer, whatever the buckets hold.
+    pub(super) fn charge(&self, user: &str, bytes: usize) {
+        if let Some(spent) = lock(&self.0).get_mut(user) {
+            spent.add(Cost { operations: 0, bytes });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_gets_a_burst_of_one_second_and_then_the_rate() {
+        let (rates, begun) = (Rates::default(), Instant::now());
+        let (limits, one) =
+            (RateLimits { operations_per_second: 100, bytes_per_second: 0 }, Cost { operations: 1, bytes: 9 });
+        let admits = |user, ms| rates.admit(user, limits, one, begun + Duration::from_millis(ms)).is_ok();
+        assert_eq!((0..10_005).filter(|ms| admits("ada", *ms)).count(), 1_100);
+        assert!(admits("bob", 10_004) && !admits("ada", 10_004));
+        assert_eq!((0..500).filter(|_| admits("ada", 99_000)).count(), 100, "an idle user saves up one second");
+    }
+
+    #[test]
+    fn a_large_answer_is_paid_for_afterwards() {
+        let (rates, begun) = (Rates::default(), Instant::now());
+        let limits = RateLimits { operations_per_second: 0, bytes_per_second: 1_000 };
+        let admit = |s| rates.admit("ada", limits, Cost::default(), begun + Duration::from_secs(s));
+        assert_eq!(admit(0), Ok(()));
+        rates.charge("ada", 4_999);
+        assert_eq!(admit(1), Err(Exceeded { rate: 1_000, unit: "bytes", wait: Duration::from_secs(3) }));
+        assert_eq!(admit(4), Ok(()));
+    }
+}

@@ -1,0 +1,50 @@
+//! A bounded map for what clients did lately. Clients choose its keys, so it must not grow with them.
+
+use std::collections::BTreeMap;
+
+const ENTRIES_MAX: usize = 1_024;
+
+/// When it is full, it forgets the half that was used least recently.
+#[derive(Debug)]
+pub(super) struct Recent<K, V>(BTreeMap<K, Used<V>>);
+
+#[derive(Debug, Default)]
+pub(super) struct Used<V> {
+    pub(super) value: V,
+    /// Unix milliseconds.
+    pub(super) last_ms: u64,
+}
+
+impl<K, V> Default for Recent<K, V> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord, V: Default> Recent<K, V> {
+    pub(super) fn touch(&mut self, key: K, now_ms: u64) -> &mut V {
+        if self.0.len() >= ENTRIES_MAX && !self.0.contains_key(&key) {
+            let mut all: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
+            all.sort_by_key(|(_, used)| used.last_ms);
+            self.0.extend(all.drain(ENTRIES_MAX / 2..));
+        }
+        let used = self.0.entry(key).or_default();
+        used.last_ms = now_ms;
+        &mut used.value
+    }
+
+    pub(super) fn get(&self, key: &K) -> Option<&Used<V>> {
+        self.0.get(key)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &Used<V>)> {
+        self.0.iter()
+    }
+}
+
+impl<V> Used<V> {
+    /// Also false after the clock was set back by more than that time.
+    pub(super) const fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.last_ms) < span_ms
+    }
+}

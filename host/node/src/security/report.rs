@@ -1,0 +1,137 @@
+//! What operators see of a node's security: warnings, metrics, and the findings of trial mode.
+
+use super::settings::setting_of;
+use super::{Security, lock};
+use crate::clock::wall_ms;
+use crate::metrics::SampleKind::{Counter, Gauge};
+use crate::metrics::{Sample, plain};
+use mks_logic::cluster::access::Mode;
+use mks_proto::moment;
+use mks_proto::v1::TrialRefusal;
+use mks_tls::Port;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+const EXPIRY_WARNING_S: u64 = 30 * 86_400;
+const TRIAL_SHOWN_MS: u64 = 3_600_000;
+const PLAIN_SHOWN_MS: u64 = 600_000;
+const PLAIN_SHOWN_MAX: usize = 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub(super) plain: AtomicU64,
+    pub(super) refused: AtomicU64,
+    pub(super) would_refuse: AtomicU64,
+    pub(super) rate_limited: AtomicU64,
+}
+
+impl Security {
+    /// For `mks status`.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.lasting_warnings();
+        warnings.extend(lock(&self.file_problems).iter().cloned());
+        warnings.extend(self.plain_clients());
+        let dropped = self.audit.dropped.load(Ordering::Relaxed);
+        if dropped > 0 {
+            warnings.push(format!(
+                "the audit log has lost {dropped} lines since this node started: it was too slow, or could not be \
+                 written. Check audit.to, its disk, and the log of the node"
+            ));
+        }
+        warnings
+    }
+
+    /// Those whose text stays the same, so that the log has each once.
+    pub(super) fn lasting_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.open_ports());
+        let Some(tls) = self.tls.load_full() else { return warnings };
+        let now_s = wall_ms() / 1_000;
+        for (what, end_s) in [("certificate", tls.certificate.not_after_s), ("CA certificate", tls.ca_not_after_s)] {
+            if end_s < now_s + EXPIRY_WARNING_S {
+                let (verb, end) = (if end_s < now_s { "expired" } else { "expires" }, moment(end_s * 1_000));
+                warnings.push(format!(
+                    "the {what} of this node {verb} on {end} UTC; new connections fail from then on. Run `mks cert \
+                     renew`, and copy the files to the node"
+                ));
+            }
+        }
+        if self.is_revoked(tls.certificate.key) {
+            warnings.push("the certificate of this node is revoked. Issue a new one with `mks cert node`".to_owned());
+        }
+        warnings
+    }
+
+    fn open_ports(&self) -> Option<String> {
+        let (settings, state) = (&self.settings, self.state());
+        if settings.policy.insecure.is_some() {
+            return None;
+        }
+        let serves_all = state.access.mode != Mode::On && settings.exposed.iter().any(|port| *port != Port::Peer);
+        // Before the cluster has formed, its mode may not be known here.
+        let risk = match settings.plain_ports() {
+            Some(ports) if serves_all => {
+                format!("other machines can reach {ports} without TLS, and every client can read and delete all data")
+            }
+            Some(ports) => format!("other machines can reach {ports} without TLS"),
+            None if serves_all && state.ring.is_some() => {
+                "access control is not on, so clients on other machines can read and delete all data".to_owned()
+            }
+            None => return None,
+        };
+        Some(format!("INSECURE: {risk}. Follow docs/security.md, or accept the risk with security.insecure = true"))
+    }
+
+    fn plain_clients(&self) -> Option<String> {
+        let (clients, now_ms) = (lock(&self.plain), wall_ms());
+        let active = clients
+            .iter()
+            .filter(|(_, used)| Arc::strong_count(&used.value) > 1 || used.is_within(PLAIN_SHOWN_MS, now_ms));
+        let named: Vec<_> = active.map(|((port, address), _)| format!("{address} at {}", setting_of(*port))).collect();
+        let more = if named.len() > PLAIN_SHOWN_MAX { " and more" } else { "" };
+        (!named.is_empty()).then(|| {
+            format!(
+                "connections without TLS in the last {} minutes: {}{more}. Move them to TLS before you set \"require\"",
+                PLAIN_SHOWN_MS / 60_000,
+                named[..named.len().min(PLAIN_SHOWN_MAX)].join(", ")
+            )
+        })
+    }
+
+    /// Requests that were served only because of trial mode.
+    pub(crate) fn trial_refusals(&self) -> Vec<TrialRefusal> {
+        let (all, now_ms) = (lock(&self.would_refuse), wall_ms());
+        let recent = all.iter().filter(|(_, used)| used.is_within(TRIAL_SHOWN_MS, now_ms));
+        let shown = recent.map(|(source, used)| TrialRefusal {
+            user: source.user.clone().unwrap_or_default(),
+            address: source.address.to_string(),
+            method: source.operation.unwrap_or(source.method).to_owned(),
+            keyspace: source.keyspace.clone().unwrap_or_default(),
+            count: used.value,
+            last_ms: used.last_ms,
+        });
+        shown.collect()
+    }
+
+    pub(crate) fn samples(&self) -> Vec<Sample> {
+        let counter = |name, help, counter: &AtomicU64| plain(name, help, Counter, counter.load(Ordering::Relaxed));
+        let counters = &self.counters;
+        let mut samples = vec![
+            plain("insecure", "1 if the node warns about an open port", Gauge, self.open_ports().is_some().into()),
+            counter("connections_plain", "Connections without TLS to a node that has TLS", &counters.plain),
+            counter("access_refused", "Requests and handshakes refused by access control", &counters.refused),
+            counter("access_would_refuse", "Requests served only because of trial mode", &counters.would_refuse),
+            counter("access_rate_limited", "Requests refused by a rate limit", &counters.rate_limited),
+            counter("audit_dropped", "Lines that are missing from the audit log", &self.audit.dropped),
+        ];
+        samples.extend(self.tls.load().as_ref().map(|tls| {
+            let end_s = tls.certificate.not_after_s.min(tls.ca_not_after_s);
+            plain(
+                "tls_certificate_ends_seconds",
+                "When the node's certificate or a CA expires, Unix time",
+                Gauge,
+                end_s,
+            )
+        }));
+        samples
+    }
+}

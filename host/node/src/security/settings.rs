@@ -1,0 +1,111 @@
+//! The sections `[tls]`, `[security]` and `[audit]` of the configuration.
+
+use mks_logic::id::NodeId;
+use mks_tls::{Identity, NodeTls, Port};
+use serde::Deserialize;
+use std::path::PathBuf;
+
+/// All that [`super::Security`] takes from the configuration.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// `[tls]`
+    pub tls: Tls,
+    /// `[security]`
+    pub policy: Policy,
+    /// `[audit]`
+    pub audit: Audit,
+    /// Has the audit log, unless `audit.to` names another place.
+    pub data_dir: PathBuf,
+    /// Ports that other machines can reach.
+    pub exposed: Vec<Port>,
+}
+
+/// The setting with the address of a port.
+pub(crate) const fn setting_of(port: Port) -> &'static str {
+    match port {
+        Port::Client => "listen.client",
+        Port::Http => "listen.http",
+        Port::Peer => "listen.peer",
+    }
+}
+
+impl Settings {
+    /// The settings of the ports that other machines can use without TLS, as a list for people.
+    pub(crate) fn plain_ports(&self) -> Option<String> {
+        let plain = self.exposed.iter().copied().filter(|port| !self.tls.is_required(*port));
+        Some(plain.map(setting_of).collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
+    }
+}
+
+/// `[tls]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Tls {
+    /// The node's certificate, followed by those of intermediate CAs. Without it the node has no TLS.
+    pub cert: Option<PathBuf>,
+    /// Its private key.
+    pub key: Option<PathBuf>,
+    /// The CAs that sign the certificates of nodes and users.
+    pub ca: Option<PathBuf>,
+    /// For the client port and the HTTP port.
+    pub clients: Option<Demand>,
+    /// For connections from and to other nodes.
+    pub peers: Option<Demand>,
+}
+
+/// `tls.clients`, `tls.peers`
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Demand {
+    /// Only TLS. This is the default.
+    Require,
+    /// TLS and plain text, during a changeover.
+    Accept,
+}
+
+impl Tls {
+    pub(crate) fn is_required(&self, port: Port) -> bool {
+        let demand = if port == Port::Peer { self.peers } else { self.clients };
+        self.cert.is_some() && demand != Some(Demand::Accept)
+    }
+
+    /// `None`: the node has no TLS.
+    pub(crate) fn load(&self, node: NodeId) -> Result<Option<NodeTls>, mks_tls::Error> {
+        let (Some(cert), Some(key), Some(ca)) = (self.cert.clone(), self.key.clone(), &self.ca) else {
+            return Ok(None);
+        };
+        NodeTls::load(node.0, &Identity { cert, key }, ca).map(Some)
+    }
+}
+
+/// `[security]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Policy {
+    /// About open ports. Unset: warn. `true`: accept them. `false`: other machines always need TLS and a credential.
+    pub insecure: Option<bool>,
+    /// A new cluster enforces rights from its start. Until this node knows the users, it serves only `root`.
+    pub users: bool,
+    /// Lists users, token ids and key ids that this node refuses, whatever the epoch log says.
+    pub blocked_file: Option<PathBuf>,
+}
+
+/// `[audit]`
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Audit {
+    /// A path, `stdout` or `off`. Unset: `audit.jsonl` in the data directory, once the cluster has users.
+    pub to: Option<String>,
+    /// Keyspaces whose reads and writes are logged: names, or prefixes followed by `*`.
+    pub data: Vec<String>,
+    /// The file is rotated at this size.
+    pub file_bytes_max: u64,
+    /// Files that are kept, the current one included.
+    pub files_max: u32,
+}
+
+impl Default for Audit {
+    fn default() -> Self {
+        Self { to: None, data: Vec::new(), file_bytes_max: 16 << 20, files_max: 8 }
+    }
+}

@@ -1,0 +1,122 @@
+//! Every gRPC method and HTTP route, for five kinds of clients. The descriptors and the router supply the list, so a
+//! new method fails here until it has a row.
+
+use super::access::{Guarded, reason, with_token};
+use super::fake::{FakeNode, key};
+use mks::security::METHODS;
+use mks_proto::v1::{BatchItem, BatchRequest, GetRequest};
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use std::collections::BTreeSet;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
+
+/// Who is served: Stranger, Reader, Writer, Operator, Admin. The stranger has no credential.
+const TABLE: [(&str, &str); 13] = [
+    ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
+    ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
+    ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces"),
+    ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
+    ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
+    ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply"),
+    ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
+    ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
+    ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub"),
+    ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
+    ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
+    ("----A", "Access/Change, Access/List"),
+    ("-----", "Kv/Unlisted, Peer/Control"),
+];
+
+fn expected(name: &str) -> Option<&'static str> {
+    TABLE.iter().find(|(_, names)| names.split(", ").any(|listed| listed == name)).map(|(served, _)| *served)
+}
+
+fn grpc_paths() -> Vec<String> {
+    let sets = [
+        mks_proto::FILE_DESCRIPTOR_SET,
+        tonic_health::pb::FILE_DESCRIPTOR_SET,
+        tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
+        tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+    ];
+    let mut paths = Vec::new();
+    for file in sets.into_iter().flat_map(|set| FileDescriptorSet::decode(set).unwrap().file) {
+        for service in &file.service {
+            paths.extend(service.method.iter().map(|m| format!("/{}.{}/{}", file.package(), service.name(), m.name())));
+        }
+    }
+    paths
+}
+
+async fn call<M: Message + 'static>(node: &FakeNode, token: &str, path: &str, message: M) -> Option<tonic::Status> {
+    let mut grpc = Grpc::new(node.channel().await);
+    grpc.ready().await.unwrap();
+    grpc.server_streaming(with_token(token, message), path.parse().unwrap(), ProstCodec::<M, ()>::default()).await.err()
+}
+
+/// Whether the call gets past access control. It may still fail for another reason.
+async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
+    let status = match path.strip_prefix("/mks.v1.Kv/") {
+        None | Some("Scan" | "Session") => call(node, token, path, ()).await,
+        Some("Batch") => {
+            let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
+            call(node, token, path, BatchRequest { items, options: None }).await
+        }
+        // The key is the first field of all other requests.
+        Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
+    };
+    let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };
+    assert_ne!(reason(&status), if token.is_empty() { "FORBIDDEN" } else { "UNAUTHENTICATED" }, "{path}");
+    !matches!(&*reason(&status), "FORBIDDEN" | "UNAUTHENTICATED")
+}
+
+/// Reads only the status: the answer of a watch does not end.
+async fn http_status(node: &FakeNode, token: &str, verb: &str, path: &str) -> u16 {
+    let query = match path {
+        "/get" => "?key=k",
+        "/set" => "?key=k&value=v",
+        _ => "",
+    };
+    let header = if token.is_empty() { String::new() } else { format!("authorization: Bearer {token}\r\n") };
+    let (mut stream, mut line) = (TcpStream::connect(node.http).await.unwrap(), [0; "HTTP/1.1 200".len()]);
+    stream.write_all(format!("{verb} {path}{query} HTTP/1.1\r\nhost: n\r\n{header}\r\n").as_bytes()).await.unwrap();
+    stream.read_exact(&mut line).await.unwrap();
+    std::str::from_utf8(&line[9..]).unwrap().parse().unwrap()
+}
+
+async fn row(tokens: &[String; 5], serves: impl AsyncFn(&str) -> bool) -> String {
+    let mut row = String::new();
+    for (letter, token) in "SRWOA".chars().zip(tokens) {
+        row.push(if serves(token).await { letter } else { '-' });
+    }
+    row
+}
+
+#[tokio::test]
+async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
+    let guarded = Guarded::start().await;
+    let tokens = [
+        String::new(),
+        guarded.user("reader", "read:default").await,
+        guarded.user("writer", "write:def*").await,
+        guarded.user("operator", "operate").await,
+        guarded.user("admin", "").await,
+    ];
+    let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::http::routes().map(|(route, _)| route));
+    let methods = methods.iter().map(String::as_str);
+    assert_eq!(METHODS.iter().map(|m| m.path).collect::<BTreeSet<_>>(), methods.clone().chain(routes).collect());
+    for path in methods.chain(["/mks.v1.Kv/Unlisted", "/mks.v1.Peer/Control"]) {
+        let served = row(&tokens, async |token| serves_grpc(node, token, path).await).await;
+        assert_eq!(Some(&*served), expected(path.rsplit('.').next().unwrap()), "{path}");
+    }
+    for route in routes.into_iter().chain(["/unlisted"]) {
+        let path = route.replace("{keyspace}", "default").replace("{key}", "k");
+        for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
+            let name = format!("{} {}", verb.replace("HEAD", "GET"), path.trim_start_matches("/v1/keyspaces/default"));
+            let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);
+            assert_eq!(row(&tokens, serves).await, expected(&name).unwrap_or("-----"), "{verb} {path}");
+        }
+    }
+}
