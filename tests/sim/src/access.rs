@@ -73,12 +73,7 @@ impl World {
         let before = std::mem::replace(&mut machine.enforced, machine.state.access.clone());
         match mutation {
             Some(Mutation::GrantsCached) => machine.enforced.roles.extend(before.roles),
-            Some(Mutation::TokenOutlivesUser) => {
-                let is_orphan = |(_, token): &(u64, ApiToken)| {
-                    !before.users.contains_key(&token.user) || !machine.state.access.users.contains_key(&token.user)
-                };
-                machine.enforced.tokens.extend(before.tokens.into_iter().filter(is_orphan));
-            }
+            Some(Mutation::RevokedKeyAccepted) => machine.enforced.revoked.clear(),
             _ => {}
         }
     }

@@ -162,8 +162,8 @@ mutations! {
     SessionWaitsForPurged, "session-waits-for-purged";
     /// A node keeps the grants that a role had when the node first saw it.
     GrantsCached, "grants-cached";
-    /// The tokens of a removed user stay, and fit the next user of that name.
-    TokenOutlivesUser, "token-outlives-user";
+    /// A node ignores the revocation of certificates.
+    RevokedKeyAccepted, "revoked-key-accepted";
 }
 
 impl Site {

@@ -50,6 +50,20 @@ fn a_token_has_the_intersection_of_its_roles_and_those_of_its_user() {
 }
 
 #[test]
+fn a_new_user_inherits_no_token_and_no_login_from_a_removed_one_of_that_name() {
+    let mut state = granting("users");
+    let token = ApiToken { user: "ada".into(), hash: [0; 32], roles: None, expires_ms: 1 };
+    let login = Credential::Login { user: "ada".into(), version: state.access.users["ada"].version };
+    for next in [Change::AddToken(1, token), Change::RemoveUser("ada".into()), Change::AddUser(user("ada", "own"))] {
+        change(&mut state, next).unwrap();
+    }
+    for author in [login, Credential::Token(1)] {
+        let late = Entry::Access { author, change: Box::new(Change::RevokeKey(7)) };
+        assert_eq!(state.apply(&late), Err(Refusal::Forbidden));
+    }
+}
+
+#[test]
 fn a_refused_change_names_its_cause_and_changes_nothing() {
     let before = granting("read:*");
     let many: String = (0..64).map(|i| format!("write:k{i} ")).collect();
