@@ -69,7 +69,7 @@ pub fn start(
         Fault::new(Reason::Busy, message)
     })?;
     let watch = Watch {
-        handle: handle.clone(),
+        handle: Arc::new(handle.clone()),
         due: (0..polls.len()).collect(),
         polls,
         running: FuturesUnordered::new(),
@@ -86,7 +86,7 @@ pub fn start(
 type Answered = Result<(usize, Polled), Fault>;
 
 struct Watch {
-    handle: Handle,
+    handle: Arc<Handle>,
     /// The present poll of each partition.
     polls: Vec<Poll>,
     /// Polls that have changes to read, and wait for their turn.
@@ -121,7 +121,7 @@ impl Watch {
     }
 
     fn send(&self, at: usize) {
-        let (handle, request) = (self.handle.clone(), self.request(at));
+        let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
             let Answer::Polled(polled) = call_patiently(&handle, &request, PATIENCE).await? else {
                 return Err(Fault::wrong_answer());

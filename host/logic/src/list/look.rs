@@ -8,11 +8,14 @@ use crate::record::{DecodeError, Record};
 use crate::replica::{Ports, refusal};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use core::ops::ControlFlow;
 
 /// Bytes of records that are read for one page, about: a client waits for it.
 const READ_BYTES_MAX: usize = 8 << 20;
+
+/// The records of a scan share buffers of this size, which saves four allocations for each.
+const SCAN_BUFFER_BYTES: usize = 32 << 10;
 
 /// Reads a page of this owner's records. With it comes the key of a record that is damaged, if one was met.
 #[must_use]
@@ -21,7 +24,9 @@ pub fn page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) {
     let (first, last) = span.partition.engine_keys();
     let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
     let known = ask.known.iter().zip(0..).map(|(print, i)| (*print, i)).collect();
-    let mut reading = Reading { ask, known, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
+    let buffer = BytesMut::with_capacity(if ask.scans { SCAN_BUFFER_BYTES } else { 0 });
+    let mut reading =
+        Reading { ask, known, buffer, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
     if let Some(keys) = &ask.only {
         for engine_key in keys.iter().filter(|engine_key| span.holds(engine_key)) {
             let flow = match ports.store.get(Table::Records, engine_key) {
@@ -76,6 +81,7 @@ struct Reading<'a> {
     ask: &'a PageAsk,
     /// Records of the asker that were not met yet, and their positions.
     known: BTreeMap<u64, u32>,
+    buffer: BytesMut,
     page: Page,
     /// Of the page, and of all that was read.
     bytes: usize,
@@ -85,8 +91,13 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.split().freeze()
+    }
+
     fn take(&mut self, engine_key: &[u8], value: &[u8]) -> ControlFlow<()> {
-        let record = match Record::decode(&Bytes::copy_from_slice(value)) {
+        let record = match Record::decode(&self.copy(value)) {
             Ok(record) => record,
             Err(error) => {
                 let refused =
@@ -110,7 +121,8 @@ impl Reading<'_> {
                 return self.stop();
             }
             self.bytes += bytes;
-            self.page.rows.push(Row { engine_key: Bytes::copy_from_slice(engine_key), print, record });
+            let engine_key = self.copy(engine_key);
+            self.page.rows.push(Row { engine_key, print, record });
         }
         self.read += engine_key.len() + stored_bytes;
         let last = self.last.get_or_insert_default();

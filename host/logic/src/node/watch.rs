@@ -24,7 +24,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use log::ChangeLog;
+use log::{ChangeLog, Scope};
 
 /// After its store has refused a write, a node leaves watchers to the other owners for this time.
 const STORE_PAUSE_US: u64 = 2_000_000;
@@ -85,7 +85,7 @@ impl Node {
         if !serves {
             return Err(OpError::NoOwner);
         }
-        self.watches.log.open(poll.span.place(), step.now.mono_us);
+        self.watches.log.open(&poll.span, step.now.mono_us);
         let mut op = WatchOp { poll: Poll::clone(poll), reset: false, writes: 0, answer: None };
         match (self.has_changes(poll), poll.waits) {
             (true, true) => self.reply(step, waiter, Ok(Polled::empty(op.poll.cursor, true).into())),
@@ -282,13 +282,17 @@ impl Node {
     /// Appends the key of a finished job to the change log, and answers the polls that waited for it.
     pub(super) fn log_change(&mut self, step: &mut Step<'_>, job: JobId) {
         let Some(key) = self.watches.writing.remove(&job).filter(|_| !self.watches.log.is_idle()) else { return };
-        let place = self.place_of(&key);
-        if !self.watches.log.records(place) {
-            return;
+        for scope in Scope::around(key.keyspace, key.place(self.state.partition_bits)) {
+            if self.watches.log.records(scope) {
+                self.log_change_in(step, scope, &key);
+            }
         }
+    }
+
+    fn log_change_in(&mut self, step: &mut Step<'_>, scope: Scope, key: &Key) {
         let source = Some(self.source(self.watches.log.head()));
         let engine_key = key.engine_key(self.state.partition_bits).into();
-        for tag in self.watches.log.push(place, engine_key, self.limits.change_log_bytes_max) {
+        for tag in self.watches.log.push(scope, engine_key, self.limits.change_log_bytes_max) {
             let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { continue };
             let cursor = Cursor { source, ..self.cursor_at_head(&op.poll.span) };
             self.finish(step, tag, Ok(Polled::empty(cursor, true).into()));
@@ -302,7 +306,7 @@ impl Node {
             return self.turn_away(step, tag);
         }
         let cursor = self.cursor_at_head(&op.poll.span);
-        self.watches.log.stop_waiting(tag, op.poll.span.place());
+        self.watches.log.stop_waiting(tag, &op.poll.span);
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
