@@ -78,3 +78,20 @@ pub(crate) async fn noticed(cluster: &Cluster, rate: f64) -> Noticed {
     }
     noticed
 }
+
+/// Measures a baseline and a variant in turns, and prints the median of their ratios.
+pub(crate) async fn compare(what: &str, goal: &str, mut measure: impl AsyncFnMut(bool) -> f64) {
+    const ROUNDS: usize = 7;
+    let mut pairs = Vec::new();
+    for round in 0..ROUNDS {
+        // The order alternates, so that a drift of the machine cancels out.
+        let mut pair = [0.0; 2];
+        for is_variant in [round % 2 == 1, round % 2 == 0] {
+            pair[usize::from(is_variant)] = measure(is_variant).await;
+        }
+        pairs.push((pair[1] / pair[0], pair[0]));
+    }
+    pairs.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let ((median, baseline), least, most) = (pairs[ROUNDS / 2], pairs[0].0, pairs[ROUNDS - 1].0);
+    println!("{what}: {median:.3} times {baseline:.1} (from {least:.3} to {most:.3}; goal: {goal})");
+}

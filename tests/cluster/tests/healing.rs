@@ -65,7 +65,7 @@ fn engines(directory: &Path, keys: u64) -> Engines {
 }
 
 /// Hands over all records of a store, in batches.
-fn pages(store: &dyn Store, mut take: impl FnMut(Batch)) {
+pub(crate) fn pages(store: &dyn Store, mut take: impl FnMut(Batch)) {
     let mut batch = Vec::with_capacity(BATCH);
     let visit = &mut |key: &[u8], value: &[u8]| {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));

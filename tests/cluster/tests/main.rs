@@ -36,6 +36,7 @@ mod process;
 mod purging;
 mod python;
 mod queries;
+mod query_figures;
 mod quorums;
 mod released;
 mod resolvers;

@@ -16,15 +16,17 @@ fn cpu_us(cluster: &Cluster, credentials: &str, client: &str) -> f64 {
     report["server_cpu_us_per_op"].as_f64().unwrap()
 }
 
-fn compare(what: &str, open: &Cluster, secured: &Cluster, credentials: &str) {
+/// The CPU of an operation in `secured` over that in `open`.
+fn ratio(open: &Cluster, secured: &Cluster, credentials: &str, client: &str) -> f64 {
+    std::thread::scope(|scope| {
+        let baseline = scope.spawn(|| cpu_us(open, "", client));
+        cpu_us(secured, credentials, client) / baseline.join().unwrap()
+    })
+}
+
+fn show(what: &str, ratio: impl Fn(&str) -> f64) {
     for client in ["session", "unary"] {
-        let ratio = |_| {
-            std::thread::scope(|scope| {
-                let baseline = scope.spawn(|| cpu_us(open, "", client));
-                cpu_us(secured, credentials, client) / baseline.join().unwrap()
-            })
-        };
-        let mut ratios: Vec<f64> = (0..ROUNDS).map(ratio).collect();
+        let mut ratios: Vec<f64> = (0..ROUNDS).map(|_| ratio(client)).collect();
         ratios.sort_by(f64::total_cmp);
         println!("server CPU with {what} over without, {client}: {:.3} (of {ratios:.3?})", ratios[ROUNDS / 2]);
     }
@@ -39,16 +41,24 @@ fn what_tls_costs() {
     }
     init(&mut secured, "secure");
     start(&mut secured);
-    compare("TLS", &open, &secured, "MKS_CA=secure/ca.crt");
+    show("TLS", |client| ratio(&open, &secured, "MKS_CA=secure/ca.crt", client));
 }
 
 #[test]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 fn what_permission_checks_cost() {
-    let (open, secured) = (Cluster::of(3), Cluster::of(3));
-    for change in ["role grant app read:default write:default", "user add app --role app", "access on"] {
-        succeeds(&secured, &format!("mks --cluster-key cluster.key {change}"));
-    }
-    let token = succeeds(&secured, "mks --cluster-key cluster.key token create app 2>/dev/null");
-    compare("a token and rights", &open, &secured, &format!("MKS_TOKEN={token}"));
+    let clusters = [Cluster::of(3), Cluster::of(3)];
+    let root = |at: usize, command| succeeds(&clusters[at], &format!("mks --cluster-key cluster.key {command}"));
+    let tokens = [0, 1].map(|at| {
+        root(at, "role grant app read:default write:default");
+        root(at, "user add app --role app");
+        format!("MKS_TOKEN={}", root(at, "token create app 2>/dev/null"))
+    });
+    let with_rights_in = |at: usize, client: &str| {
+        root(at, "access on");
+        root(1 - at, "access off");
+        ratio(&clusters[1 - at], &clusters[at], &tokens[at], client)
+    };
+    // The clusters exchange their roles, so that a difference between them cancels out.
+    show("a token and rights", |client| (with_rights_in(0, client) * with_rights_in(1, client)).sqrt());
 }
