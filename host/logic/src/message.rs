@@ -153,6 +153,19 @@ pub enum Message {
 }
 
 impl Message {
+    /// What connects a request with its answer.
+    #[must_use]
+    pub const fn tag(&self) -> Tag {
+        match self {
+            Self::Write { tag, .. } | Self::Keep { tag, .. } | Self::Recall { tag, .. } => *tag,
+            Self::Read { tag, .. } | Self::List { tag, .. } | Self::Forward { tag, .. } | Self::Sync { tag, .. } => {
+                *tag
+            }
+            Self::Written { tag, .. } | Self::Found { tag, .. } | Self::Listed { tag, .. } => *tag,
+            Self::Forwarded { tag, .. } | Self::Synced { tag, .. } => *tag,
+        }
+    }
+
     /// True for answers. The other node waits for them, and asks again if one is lost.
     #[must_use]
     pub const fn is_answer(&self) -> bool {

@@ -202,6 +202,19 @@ impl Trial {
         }
     }
 
+    /// The last conflict, as the active resolver has decided it. `None`: a data type was called.
+    #[must_use]
+    pub fn last_conflict(&self) -> Option<Sample> {
+        match &self.settled {
+            Settled::Metadata { keys, conflicts, verdicts } => {
+                let (key, verdict) = (keys.last()?, *verdicts.last()?);
+                Some(Sample::new(key, conflicts, keys.len() - 1, |row| (verdict_keeps(verdict, row), false)))
+            }
+            Settled::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
+            Settled::DataType { .. } => None,
+        }
+    }
+
     /// Asks the candidate.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
@@ -230,12 +243,8 @@ impl Trial {
         let differing: Vec<(usize, (Verdict, Verdict))> = both.filter(|(_, (ours, theirs))| ours != theirs).collect();
         let newest = &differing[differing.len().saturating_sub(SAMPLES_MAX)..];
         let sample = |&(i, (ours, theirs)): &(usize, (Verdict, Verdict))| {
-            let keeps = |verdict: Verdict, row: usize| match verdict {
-                Verdict::Keep(kept) => kept as usize == row,
-                Verdict::KeepAll => true,
-            };
             let key = keys.get(i)?;
-            Some(Sample::new(key, conflicts, i, |row| (keeps(ours, row), keeps(theirs, row))))
+            Some(Sample::new(key, conflicts, i, |row| (verdict_keeps(ours, row), verdict_keeps(theirs, row))))
         };
         let samples = newest.iter().filter_map(sample).collect();
         Ok(Findings { differs: differing.len() as u64, samples, ..Findings::default() })
@@ -255,17 +264,15 @@ impl Trial {
         if shown(siblings, merged) == shown(siblings, &theirs) {
             return Ok(Findings::default());
         }
-        let keeps = |merged: &Merged, row: usize| match merged {
-            Merged::Kept(rows) => rows.iter().any(|kept| *kept as usize == row),
-            Merged::Value(_) => false,
-        };
-        let value = |merged: &Merged| match merged {
-            Merged::Kept(_) => None,
-            Merged::Value(value) => Some(SampleValue::new(value)),
-        };
-        let sample = Sample::new(key, &siblings.versions, 0, |row| (keeps(merged, row), keeps(&theirs, row)));
-        let sample = Sample { active: value(merged), candidate: value(&theirs), ..sample };
+        let sample = Sample::of_merges(key, siblings, merged, &theirs);
         Ok(Findings { differs: 1, samples: alloc::vec![sample], ..Findings::default() })
+    }
+}
+
+const fn verdict_keeps(verdict: Verdict, row: usize) -> bool {
+    match verdict {
+        Verdict::Keep(kept) => kept as usize == row,
+        Verdict::KeepAll => true,
     }
 }
 
@@ -296,6 +303,19 @@ impl Sample {
             versions.truncate(SAMPLE_VERSIONS_MAX);
         }
         Self { versions, versions_all: rows.len(), ..Self::of(key) }
+    }
+
+    fn of_merges(key: &Key, siblings: &Siblings, active: &Merged, candidate: &Merged) -> Self {
+        let keeps = |merged: &Merged, row: usize| match merged {
+            Merged::Kept(rows) => rows.iter().any(|kept| *kept as usize == row),
+            Merged::Value(_) => false,
+        };
+        let value = |merged: &Merged| match merged {
+            Merged::Kept(_) => None,
+            Merged::Value(value) => Some(SampleValue::new(value)),
+        };
+        let sample = Self::new(key, &siblings.versions, 0, |row| (keeps(active, row), keeps(candidate, row)));
+        Self { active: value(active), candidate: value(candidate), ..sample }
     }
 
     /// One without versions.
