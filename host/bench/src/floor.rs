@@ -19,10 +19,10 @@ use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest,
-    ControlResponse, DeleteRequest, Found, Frame, GetRequest, GetResponse, Key, PeerKey, PeerMessage, PutRequest,
-    RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult,
-    Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found,
-    written,
+    ControlResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, NodeReport, PeerKey,
+    PeerMessage, PutRequest, RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest,
+    SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write,
+    WriteResponse, Written, found, written,
 };
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -327,6 +327,10 @@ impl Peer for Service {
 
     async fn component(&self, _: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
         Err(Status::unimplemented("a floor node has no plugins"))
+    }
+
+    async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
+        Err(Status::unimplemented("a floor node has no warnings"))
     }
 }
 

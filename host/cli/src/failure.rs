@@ -2,7 +2,7 @@
 
 use mks::boot::Expelled;
 use mks_client::Error;
-use mks_proto::v1::ErrorDetail;
+use mks_proto::v1::{ErrorDetail, Severity};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -24,6 +24,9 @@ pub enum Failure {
     /// The cluster no longer accepts the node that was started.
     #[error(transparent)]
     Expelled(Expelled),
+    /// `mks doctor` has found problems. This is the severity of the worst one.
+    #[error("the cluster has problems")]
+    Unhealthy(Severity),
     /// Something failed on this machine.
     #[error("{0:#}")]
     Local(#[from] anyhow::Error),
@@ -73,6 +76,8 @@ impl Failure {
             Self::Request(Error::Unreachable(_) | Error::Lost { .. }) => 5,
             Self::Request(Error::Refused(detail)) if is_quorum_missed(detail) => 4,
             Self::Expelled(_) => 7,
+            Self::Unhealthy(Severity::Critical) => 9,
+            Self::Unhealthy(_) => 8,
             Self::Request(_) | Self::Local(_) => 1,
         }
     }
@@ -83,6 +88,7 @@ impl Failure {
             Self::NotFound => "NOT_FOUND",
             Self::Unfinished(_) => "UNFINISHED",
             Self::Expelled(_) => "EXPELLED",
+            Self::Unhealthy(_) => "UNHEALTHY",
             Self::Local(_) => "LOCAL",
             Self::Request(Error::Silent { .. }) => "SILENT",
             Self::Request(Error::Unreachable(_)) => "UNREACHABLE",

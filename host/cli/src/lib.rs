@@ -31,16 +31,19 @@ mod ring;
 mod epoch;
 mod scrub;
 mod repair;
-mod seals;
 mod storage;
 mod keyspace_drop;
-mod admin;
+mod keyspace;
+mod warning;
+mod status;
+mod doctor;
 mod bench;
 mod start;
+mod manuals;
 
 pub use failure::Failure;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use mks_client::Client;
 use mks_proto::NEW_SESSION;
 use mks_proto::address::CLIENT_PORT;
@@ -59,6 +62,8 @@ Exit codes:
   5  no node could be reached, or none is ready; or the connection broke before the answer, and
      a write may have happened
   7  `mks start`: the cluster no longer accepts this data directory, so a restart can't help
+  8  `mks doctor`: there are warnings
+  9  `mks doctor`: there are critical problems
 
 Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
 MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
@@ -128,6 +133,8 @@ enum Command {
     Set(typed::SetCommand),
     /// Show whether the cluster is healthy, with warnings and the state of one node
     Status,
+    /// Check all nodes: what is wrong, and which command helps. The exit code is 0 if all is well
+    Doctor,
     /// Show which nodes own which partitions
     Ring(ring::RingArgs),
     /// Show the members; add, remove and replace nodes, and change their share of the data
@@ -143,7 +150,7 @@ enum Command {
     Scrub(scrub::ScrubArgs),
     /// Create, list and alter keyspaces
     #[command(subcommand)]
-    Keyspace(admin::KeyspaceCommand),
+    Keyspace(keyspace::KeyspaceCommand),
     #[command(flatten)]
     Access(access::AccessCommand),
     /// Create, renew, show and revoke TLS certificates
@@ -162,6 +169,16 @@ enum Command {
     /// Print an example configuration file, or check yours
     #[command(subcommand)]
     Config(start::ConfigCommand),
+    /// Print a script for tab completion
+    Completions {
+        /// The shell that reads it
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// Where to write them; it is created if it is missing
+        directory: PathBuf,
+    },
     /// A server that moves the messages of a quorum operation and stores nothing (run by `bench --limits`)
     #[command(hide = true)]
     BenchFloorNode(mks_bench::FloorArgs),
@@ -176,6 +193,8 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, as in `mks status | head -1`.
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
+        // The diagnosis on stdout says it all.
+        Err(failure @ Failure::Unhealthy(_)) => ExitCode::from(failure.exit_code()),
         Err(failure) => {
             output.failure(&failure);
             ExitCode::from(failure.exit_code())
@@ -191,6 +210,8 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Storage(command) => return storage::storage(&command, output),
         Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::local(&command, output),
         Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
+        Command::Completions { shell } => return manuals::completions(Cli::command(), shell, output),
+        Command::Man { directory } => return manuals::man_pages(Cli::command(), &directory),
         Command::BenchFloorNode(args) => return Ok(mks_bench::floor_node(&args)?),
         _ => {}
     }
@@ -224,14 +245,15 @@ async fn ask(client: &Client, command: Command, output: &Output) -> Result<(), F
         Command::View(args) => typed::view(client, &args, output).await,
         Command::Counter(command) => typed::counter(client, &command, output).await,
         Command::Set(command) => typed::set(client, &command, output).await,
-        Command::Status => admin::status(client, output).await,
+        Command::Status => status::status(client, output).await,
+        Command::Doctor => doctor::doctor(client, output).await,
         Command::Ring(args) => ring::run(client, &args, output).await,
         Command::Node(command) => node::node(client, &command, output).await,
         Command::Moves(args) => moves::moves(client, &args, output).await,
         Command::Epoch => epoch::epoch(client, output).await,
         Command::Repair(args) => repair::repair(client, &args, output).await,
         Command::Scrub(args) => scrub::scrub(client, &args, output).await,
-        Command::Keyspace(command) => admin::keyspace(client, &command, output).await,
+        Command::Keyspace(command) => keyspace::keyspace(client, &command, output).await,
         Command::Bench(args) => bench::bench(client, &args, output).await,
         Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(client, &command, output).await,
         Command::Access(command) => access::run(client, command, output).await,
@@ -242,6 +264,8 @@ async fn ask(client: &Client, command: Command, output: &Output) -> Result<(), F
         | Command::Keygen(_)
         | Command::Storage(_)
         | Command::Plugin(_)
+        | Command::Completions { .. }
+        | Command::Man { .. }
         | Command::BenchFloorNode(_) => Ok(()),
     }
 }
@@ -253,7 +277,6 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory as _;
 
     #[test]
     fn the_command_line_is_sound() {

@@ -6,7 +6,7 @@ use crate::plugin;
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use mks::adapters;
-use mks::boot::{self, Expelled};
+use mks::boot::{self, Expelled, Reload};
 use mks::config::{Config, EXAMPLE, Flag, Sources};
 use mks::log;
 use serde_json::json;
@@ -144,11 +144,12 @@ pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
     let sources = args.sources();
     let config = Config::load(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
     // Dropped last: it writes the lines that are left.
-    let _log = log::start(&config.log)?;
+    let log = log::start(&config.log)?;
     config.check_data_dir()?;
     sources.ignored().iter().for_each(|variable| tracing::warn!("{variable}"));
     let runtime = runtime(config.node.workers).context("can't start the runtime")?;
-    runtime.block_on(boot::run(config)).map_err(|error| match error.downcast::<Expelled>() {
+    let reload = Reload { sources, set_level: log.set_level.clone() };
+    runtime.block_on(boot::run(config, reload)).map_err(|error| match error.downcast::<Expelled>() {
         Ok(expelled) => Failure::Expelled(expelled),
         Err(error) => Failure::Local(error),
     })

@@ -150,6 +150,8 @@ pub struct StoreStats {
     pub disk_bytes: u64,
     /// What the disk has left.
     pub free: FreeSpace,
+    /// The figures behind `free`. `None`: the store has no disk.
+    pub disk: Option<DiskSpace>,
     /// Batches applied since opening.
     pub batches: u64,
     /// Fsyncs that the store asked for since opening.
@@ -158,6 +160,15 @@ pub struct StoreStats {
     pub stall_us: u64,
     /// The second engine that takes the same batches, where there is one.
     pub shadow: Option<ShadowStats>,
+}
+
+/// The file system of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// What the node could still write.
+    pub free_bytes: u64,
+    /// With less free space, the store refuses writes.
+    pub reserve_bytes: u64,
 }
 
 /// How a second engine does that takes the same batches, and which nobody reads from. All since opening.

@@ -362,12 +362,14 @@ fn ask_jobs(parts: &DiskParts, queue: &Receiver<(Instant, AskJob)>) {
         if let Told::Merge(Err(error)) = &told {
             tracing::debug!(code = ?job.code, %error, "a read-time resolver failed; the reader gets all siblings");
         }
-        let shown = parts.shadows.settings().contains_key(&job.key.keyspace).then(|| told.clone());
+        let resolver = matches!(told, Told::Merge(_)).then_some((job.key.keyspace, job.code));
+        let settings = parts.shadows.settings(resolver.into_iter());
+        let shown = settings.contains_key(&job.key.keyspace).then(|| told.clone());
         if parts.events.blocking_send(Event::Told(job.job, told)).is_err() {
             return;
         }
         if let Some(shown) = shown {
-            parts.shadows.offer_read(&job, &shown);
+            parts.shadows.offer_read(&settings, &job, &shown);
         }
     }
 }

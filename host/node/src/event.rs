@@ -1,16 +1,17 @@
 //! What the disk's threads and the streams between nodes tell the pump.
 
+use crate::trace::Parent;
 use mks_logic::event::{HintOutcome, JobId, MoveOutcome, ScrubOutcome, SealOutcome, Told};
 use mks_logic::exchange::Found;
 use mks_logic::id::{Key, NodeId};
-use mks_logic::message::{Message, PageOutcome, ReadOutcome, WriteOutcome};
+use mks_logic::message::{Message, PageOutcome, ReadOutcome, Tag, WriteOutcome};
 use mks_logic::time::Clocks;
 
 /// What reaches the pump from the node's own threads and tasks.
 #[derive(Debug)]
 pub enum Event {
-    /// A peer's frame, and the level that its release supports.
-    Frame { from: NodeId, clock: Clocks, level: u32, messages: Vec<Message> },
+    /// A peer's frame, the level that its release supports, and the trace contexts of its traced requests.
+    Frame { from: NodeId, clock: Clocks, level: u32, messages: Vec<Message>, traces: Vec<(Tag, Parent)> },
     /// Our stream to a peer came up or broke.
     Link { peer: NodeId, up: bool },
     /// A peer opened its stream to us.

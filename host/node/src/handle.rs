@@ -2,22 +2,26 @@
 
 use crate::epoch_log::EpochLog;
 use crate::fault::Fault;
+use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::net::{Held, Intake, Unread};
 use crate::pace::Scans;
 use crate::plugins::Plugins;
 use crate::security::Security;
 use crate::token::{Seals, Tokens};
+use crate::trace::{Parent, Tracer};
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Copies, State};
 use mks_logic::event::{HintCount, OpError, Operation, Reply, Request};
 use mks_logic::id::{Incarnation, Key, NodeId, PartitionId};
 use mks_logic::limits::Limits;
 use mks_logic::moves::Moving;
 use mks_logic::node::{DiskFault, ScrubFigures, Sealing, SyncFigures};
-use mks_logic::port::{ResolverHash, Role, Store, StoreStats};
+use mks_logic::port::{ResolverHash, Role, StoreStats};
+use mks_proto::v1::NodeReport;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -70,6 +74,8 @@ pub struct Call {
     pub request: Request,
     /// Who waits.
     pub waiter: Waiter,
+    /// The span of the request, if it is traced.
+    pub trace: Option<Parent>,
 }
 
 /// An operator who wants everything equal now, on the way to the pump.
@@ -168,35 +174,19 @@ pub struct ScrubView {
     pub faults: Vec<DiskFault>,
 }
 
-/// How far a node is with the sums over its records: it serves when it has them.
-#[derive(Debug, Default)]
-pub struct Opening {
-    records: AtomicU64,
-    done: AtomicBool,
+/// Asks other nodes for their part of a diagnosis.
+pub trait Reports: Send + Sync {
+    /// The report of the node at a peer address. The error is the reason, as text.
+    fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>>;
 }
 
-impl Opening {
-    /// So many records were read.
-    pub fn note(&self, records: u64) {
-        self.records.store(records, Ordering::Relaxed);
-    }
-
-    /// They are there.
-    pub fn finish(&self) {
-        self.done.store(true, Ordering::Release);
-    }
-
-    /// Whether they are there.
-    #[must_use]
-    pub fn is_done(&self) -> bool {
-        self.done.load(Ordering::Acquire)
-    }
-
-    /// Records that were read for them.
-    #[must_use]
-    pub fn records(&self) -> u64 {
-        self.records.load(Ordering::Relaxed)
-    }
+/// Facts about a node's installation, for the commands in its warnings.
+#[derive(Clone, Debug, Default)]
+pub struct Site {
+    /// See `node.data_dir`.
+    pub data_dir: PathBuf,
+    /// See `cluster.start_command`.
+    pub start_command: String,
 }
 
 /// A running node, as its surfaces see it. Cheap to clone.
@@ -222,10 +212,12 @@ pub struct Handle {
     pub state: Arc<ArcSwap<State>>,
     /// What the pump publishes a few times a second.
     pub view: Arc<ArcSwap<PumpView>>,
-    /// The engine, for its figures only.
-    pub store: Arc<dyn Store>,
-    /// Name of the storage adapter that opened the engine.
-    pub adapter: Arc<str>,
+    /// Where it is installed.
+    pub site: Arc<Site>,
+    /// Other nodes, for a diagnosis.
+    pub reports: Arc<dyn Reports>,
+    /// `None`: no endpoint for traces is configured.
+    pub tracer: Option<Tracer>,
     /// Resolvers and data types that are part of this node.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
     /// The plugins of this node.
@@ -238,8 +230,8 @@ pub struct Handle {
     pub calls: mpsc::Sender<Call>,
     /// Operators' way to the pump.
     pub operators: mpsc::Sender<OperatorCall>,
-    /// The pump starts when this is done.
-    pub opening: Arc<Opening>,
+    /// Its start and its stop.
+    pub lifecycle: Arc<Lifecycle>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -260,10 +252,15 @@ impl Handle {
     /// # Errors
     /// Those of the operation; [`OpError::Busy`] when the front door is full or the node is stopping. A write that was
     /// under way when the node stopped is an [`OpError::Timeout`]: owners may have it.
-    pub async fn call(&self, request: Request) -> Reply {
+    pub fn call(&self, request: Request) -> impl Future<Output = Reply> {
+        self.call_traced(request, self.tracer.as_ref().and_then(|_| Parent::current()))
+    }
+
+    /// As [`Self::call`], within a span.
+    pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
         let (sender, receiver) = oneshot::channel();
         let cut_off = self.cut_off(&request);
-        self.submit(request, Waiter::One(sender));
+        self.submit(Call { request, waiter: Waiter::One(sender), trace });
         receiver.await.unwrap_or(Err(cut_off))
     }
 
@@ -279,18 +276,16 @@ impl Handle {
         OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners: n, hints: 0 }
     }
 
-    /// Asks on behalf of `waiter`, which is answered exactly once, at once if the front door is full.
-    pub fn submit(&self, request: Request, waiter: Waiter) {
+    /// Passes a call to the pump. Its waiter is answered exactly once, and at once if the queue is full.
+    pub fn submit(&self, call: Call) {
         // The pump starts when the cluster is known: before that nobody would answer.
         if let Some((joined, expected)) = self.state.load().forming() {
-            waiter.answer(Err(OpError::Forming { joined, expected }));
-            return;
+            return call.waiter.answer(Err(OpError::Forming { joined, expected }));
         }
-        if !self.opening.is_done() {
-            waiter.answer(Err(OpError::NotAdmitted));
-            return;
+        if !self.lifecycle.runs() {
+            return call.waiter.answer(Err(OpError::NotAdmitted));
         }
-        if let Err(refused) = self.calls.try_send(Call { request, waiter }) {
+        if let Err(refused) = self.calls.try_send(call) {
             let (mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) = refused;
             call.waiter.answer(Err(OpError::Busy { operations: self.calls.max_capacity() as u64 }));
         }
@@ -311,9 +306,9 @@ impl Handle {
         figures.await.ok()
     }
 
-    /// The engine's figures.
+    /// The engine's figures; zeros until the store is open.
     #[must_use]
     pub fn store_stats(&self) -> StoreStats {
-        self.store.stats()
+        self.lifecycle.opened.get().map(|opened| opened.store.stats()).unwrap_or_default()
     }
 }

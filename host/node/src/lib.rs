@@ -10,6 +10,8 @@ pub mod keys;
 
 pub mod token;
 pub mod fault;
+pub mod warning;
+pub mod trace;
 pub mod epoch_log;
 pub mod plugins;
 pub mod gossip;
@@ -18,6 +20,7 @@ pub mod security;
 
 pub mod net;
 pub mod pace;
+pub mod lifecycle;
 pub mod handle;
 mod stream;
 pub mod scan;

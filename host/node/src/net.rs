@@ -38,6 +38,20 @@ pub const STOP_GRACE: Duration = Duration::from_secs(5);
 /// Pause after the operating system refused to accept, for want of file descriptors as a rule.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// Connections beyond the limit that the HTTP port takes, and how long each may last. A liveness probe must get its
+/// answer also when clients hold all other connections.
+const SPARE_MAX: usize = 32;
+const SPARE_TIME: Duration = Duration::from_secs(1);
+
+/// Whether a connection is within the limit of its port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Seat {
+    /// It may do anything.
+    Regular,
+    /// It is for health checks only.
+    Spare,
+}
+
 /// A client that sends nothing for so long after the last answer has read it, or never will.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
 /// How long a client may go on sending what the node does not want.
@@ -63,8 +77,8 @@ impl Stopping {
 
 /// Accepts connections until `stopping`, runs `serve` for each, and waits a bounded time for the last ones.
 ///
-/// How many there may be at once follows from the files that the process may have open. The next one is closed at the
-/// door.
+/// How many there may be at once follows from the files that the process may have open. Further ones are closed at
+/// once, except for a few [`Seat::Spare`].
 ///
 /// Every accepted socket has `TCP_NODELAY`: a small answer that waits for the acknowledgement of the one before costs
 /// 44 ms, and no server library sets the option on a listener that it is given.
@@ -75,11 +89,11 @@ pub async fn accept<F, Fut>(
     stopping: Stopping,
     serve: F,
 ) where
-    F: Fn(TcpStream) -> Fut,
+    F: Fn(TcpStream, Seat) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections_max = files::connections_max();
-    let mut connections = JoinSet::new();
+    let (mut connections, mut spare) = (JoinSet::new(), JoinSet::new());
     let stop = stopping.wait();
     tokio::pin!(stop);
     loop {
@@ -97,18 +111,23 @@ pub async fn accept<F, Fut>(
                 continue;
             }
         };
-        if connections.len() >= connections_max {
-            metrics.connection_refused(surface);
+        // It fails only where the connection is gone already.
+        if stream.set_nodelay(true).is_err() {
             continue;
         }
-        // It fails only where the connection is gone already.
-        if stream.set_nodelay(true).is_ok() {
-            let (open, connection) = (metrics.connection(surface), serve(stream));
-            connections.spawn(async move {
-                let _open = open;
-                connection.await;
-            });
+        if connections.len() >= connections_max {
+            metrics.connection_refused(surface);
+            while spare.try_join_next().is_some() {}
+            if surface == Surface::Http && spare.len() < SPARE_MAX {
+                spare.spawn(timeout(SPARE_TIME, serve(stream, Seat::Spare)));
+            }
+            continue;
         }
+        let (open, connection) = (metrics.connection(surface), serve(stream, Seat::Regular));
+        connections.spawn(async move {
+            let _open = open;
+            connection.await;
+        });
     }
     drop(listener);
     if timeout(STOP_GRACE, async { while connections.join_next().await.is_some() {} }).await.is_err() {
@@ -229,7 +248,7 @@ mod tests {
         let (stop, stopping) = watch::channel(false);
         let (seen, mut nodelay) = mpsc::unbounded_channel();
         let server =
-            tokio::spawn(accept(listener, Surface::Grpc, Metrics::new(), Stopping::new(stopping), move |stream| {
+            tokio::spawn(accept(listener, Surface::Grpc, Metrics::new(), Stopping::new(stopping), move |stream, _| {
                 seen.send(stream.nodelay().unwrap()).unwrap();
                 async {}
             }));

@@ -9,6 +9,7 @@ use crate::metrics::{Kind, Metrics};
 use crate::peer::{Link, LinkParts};
 use crate::plugins::Shadows;
 use crate::status;
+use crate::trace::{Parent, Steps, Tracer};
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Entry, State};
 use mks_logic::event::{Effect, HintCount, Input, JobId, Reply, Ticket};
@@ -71,6 +72,8 @@ pub struct PumpParts {
     pub links: LinkParts,
     /// Counters.
     pub metrics: Arc<Metrics>,
+    /// `None`: nothing is traced.
+    pub tracer: Option<Tracer>,
     /// Clients.
     pub calls: mpsc::Receiver<Call>,
     /// Operators who want something now.
@@ -116,6 +119,7 @@ struct Pump {
     counted_scrub: ScrubFigures,
     change: Option<ChangeView>,
     broken: Option<Ended>,
+    traced: Option<Steps>,
 }
 
 /// Runs until `stop` says so, or until the node must not go on. Blocks nobody; finishes the disk's queues at the end.
@@ -134,6 +138,7 @@ pub async fn run(parts: PumpParts, mut stop: watch::Receiver<bool>) -> Ended {
         counted_scrub: ScrubFigures::default(),
         change: None,
         broken: None,
+        traced: parts.tracer.clone().map(Steps::new),
         parts,
     };
     let first = pump.parts.states.borrow_and_update().clone();
@@ -203,7 +208,7 @@ impl Pump {
 
     fn event(&mut self, event: Event) {
         match event {
-            Event::Frame { from, clock, level, messages } => {
+            Event::Frame { from, clock, level, messages, traces } => {
                 if self.levels.insert(from, level) != Some(level) {
                     self.step(Input::Supports { peer: from, level });
                 }
@@ -211,7 +216,8 @@ impl Pump {
                     self.step(Input::Clock { from, clock });
                 }
                 for message in messages {
-                    self.step(Input::Peer { from, clock, message });
+                    let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
+                    self.step_traced(Input::Peer { from, clock, message }, trace);
                 }
             }
             Event::Link { peer, up } => {
@@ -248,11 +254,11 @@ impl Pump {
         }
     }
 
-    fn call(&mut self, Call { request, waiter }: Call, since: Instant) {
+    fn call(&mut self, Call { request, waiter, trace }: Call, since: Instant) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         self.waiting.insert(ticket, Waiting { waiter, kind: Kind::of(&request), since });
-        self.step(Input::Client { ticket, request });
+        self.step_traced(Input::Client { ticket, request }, trace);
     }
 
     /// Starts it, and says what was counted before it and how much it has to do.
@@ -275,9 +281,16 @@ impl Pump {
     }
 
     fn step(&mut self, input: Input) {
+        self.step_traced(input, None);
+    }
+
+    fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
         let mut effects = std::mem::take(&mut self.effects);
         let mut next = Some(input);
         while let Some(input) = next {
+            if let Some(traced) = &mut self.traced {
+                traced.input(&input, trace.take());
+            }
             self.parts.node.step(self.parts.links.clock.now(), input, &*self.parts.resolve, &mut effects);
             self.parts.links.clock.note(self.parts.node.clock());
             for effect in effects.drain(..) {
@@ -289,9 +302,10 @@ impl Pump {
     }
 
     fn act(&mut self, effect: Effect) {
+        let trace = self.traced.as_mut().and_then(|traced| traced.effect(&effect));
         match effect {
             Effect::Send { to, message } => {
-                if self.links.get(&to).is_some_and(|link| !link.send(message)) {
+                if self.links.get(&to).is_some_and(|link| !link.send(message, trace)) {
                     self.parts.metrics.peer_dropped();
                 }
             }
@@ -366,6 +380,7 @@ impl Pump {
 
     /// Says how it is, for surfaces and metrics.
     fn publish(&mut self) {
+        self.traced.iter_mut().for_each(Steps::expire);
         for (node, alive) in self.parts.node.take_liveness_changes() {
             if alive {
                 tracing::info!(%node, "a node answers gossip");

@@ -274,6 +274,7 @@ impl Store for Guard {
             records_estimate: self.engine.records_estimate(),
             disk_bytes: self.engine.disk_bytes(),
             free: self.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.room.look()),
+            disk: self.disk.as_ref().and_then(|disk| disk.room.space()),
             batches: self.written.load(Ordering::Relaxed),
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             stall_us: self.stall_us.load(Ordering::Relaxed),

@@ -1,6 +1,6 @@
 //! Watches the free space of the disk, so that `Full` is said while the engine still has room for its own work.
 
-use mks_logic::port::{FreeSpace, StoreError};
+use mks_logic::port::{DiskSpace, FreeSpace, StoreError};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -79,6 +79,11 @@ impl Room {
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,
         }
+    }
+
+    /// `None`: the file system does not answer.
+    pub(crate) fn space(&self) -> Option<DiskSpace> {
+        self.free().ok().map(|free_bytes| DiskSpace { free_bytes, reserve_bytes: self.reserve })
     }
 
     /// Whether there is less than the reserve now. A file system that does not answer says nothing.

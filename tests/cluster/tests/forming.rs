@@ -173,11 +173,11 @@ async fn a_founder_that_waits_for_the_others_answers_at_once() {
     let mut cluster = Cluster::empty();
     cluster.add(1, &NodeSetup { seeds: vec![2, 3], ..NodeSetup::founder(3) });
     cluster.node_mut(1).start();
-    cluster
-        .eventually("it answers health checks", async |cluster| cluster.node(1).client().status().await.is_ok())
-        .await;
-    let status = cluster.node(1).client().status().await.unwrap();
-    assert!(!status.ready && status.not_ready.contains("belongs to no cluster yet"), "{status:?}");
+    let waits = async |cluster: &Cluster| {
+        let status = cluster.node(1).client().status().await;
+        status.is_ok_and(|status| !status.ready && status.not_ready.contains("belongs to no cluster yet"))
+    };
+    cluster.eventually("it says what it waits for", waits).await;
     assert!(!cluster.node(1).is_ready());
     let asked = Instant::now();
     let refused = cluster.node(1).client().put_text("k", "v").await.unwrap_err();

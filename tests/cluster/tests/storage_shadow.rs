@@ -50,7 +50,7 @@ fn plant(node: &mut Node) {
 fn assert_shown(node: &Node) {
     let metrics = node.metrics();
     let shadow = |name: &str, label: &str| metric(&metrics, &format!("mks_storage_shadow_{name}"), &[label]);
-    assert!(shadow("batches_total", "rocksdb") > 100.0, "{metrics}");
+    assert!(shadow("batches_total", "rocksdb") >= 50.0, "200 writes, at most 4 in a batch: {metrics}");
     assert!(shadow("filled_total", "rocksdb") > 100.0, "after the crash it was filled anew");
     assert!(shadow("write_seconds_total", "side=\"store\"") > 0.0);
     assert!(shadow("write_seconds_total", "side=\"shadow\"") > 0.0);

@@ -1,18 +1,20 @@
-//! What clients reach: gRPC and HTTP. They serve before the epoch log runs, so that a node which waits for others to
-//! start answers health checks and `mks status`, and refuses requests for data at once.
+//! What clients reach: gRPC and HTTP. They serve before the store is open and the epoch log runs. So a starting node
+//! answers health checks and `mks status`, and refuses requests for data at once.
 
-use super::storage::Opened;
 use super::{CALLS_MAX, OPERATORS_MAX};
 use crate::config::Config;
 use crate::epoch_log::{EpochLog, LogStatus, ProposeError};
-use crate::handle::{Call, Handle, OperatorCall, PumpView};
+use crate::handle::{Call, Handle, OperatorCall, PumpView, Site};
 use crate::keys::ClusterKeys;
+use crate::lifecycle::Lifecycle;
 use crate::metrics::{Metrics, disk_faults, shadow_samples};
 use crate::net::{Intake, Stopping};
 use crate::pace::Scans;
+use crate::peer::{PeerWire, Trust};
 use crate::plugins::Plugins;
 use crate::security::Security;
 use crate::token::Tokens;
+use crate::trace::Tracer;
 use crate::{grpc, http};
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
@@ -51,6 +53,18 @@ pub(super) struct Asked {
     pub(super) operators: mpsc::Receiver<OperatorCall>,
 }
 
+/// What exists before the store is open.
+pub(super) struct Basics {
+    pub(super) key: ClusterKeys,
+    pub(super) security: Arc<Security>,
+    pub(super) trust: Trust,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) sandbox: Arc<Sandbox>,
+    pub(super) plugins: Arc<Plugins>,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) tracer: Option<Tracer>,
+}
+
 /// The surfaces, and what they see of the node.
 pub(super) struct Front {
     pub(super) handle: Handle,
@@ -61,12 +75,8 @@ pub(super) struct Front {
 
 impl Front {
     /// Serves from now on.
-    pub(super) fn open(
-        config: &Config,
-        (key, security): (&ClusterKeys, &Arc<Security>),
-        (metrics, plugins, opened): (&Arc<Metrics>, &Arc<Plugins>, &Opened),
-        (grpc, http): (TcpListener, TcpListener),
-    ) -> (Self, Asked) {
+    pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, Asked) {
+        let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
         let (operators, operator_queue) = mpsc::channel(OPERATORS_MAX);
         let builtin = Sandbox::builtin_code().into_iter().map(|(name, hash, role)| (name.to_owned(), hash, role));
@@ -90,15 +100,19 @@ impl Front {
             epoch_log: Arc::clone(&log) as Arc<dyn EpochLog>,
             state,
             view,
-            store: Arc::clone(&opened.store),
-            adapter: opened.adapter.as_str().into(),
+            site: Arc::new(Site {
+                data_dir: std::path::absolute(&config.node.data_dir).unwrap_or_default(),
+                start_command: config.cluster.start_command.clone(),
+            }),
+            reports: Arc::new(PeerWire::new(trust.clone())),
+            tracer: tracer.clone(),
             builtin: Arc::new(builtin.collect()),
             plugins: Arc::clone(plugins),
             tokens: Arc::new(Tokens::new(key)),
             security: Arc::clone(security),
             calls,
             operators,
-            opening: Arc::default(),
+            lifecycle: Arc::clone(lifecycle),
         };
         let (stop, stopped) = watch::channel(false);
         let (stopping, mut surfaces) = (Stopping::new(stopped), JoinSet::new());

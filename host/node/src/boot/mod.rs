@@ -1,12 +1,14 @@
 //! From a checked config to a serving node, and back down again in order.
 //!
-//! Up: the data directory and its lock, the sandbox, the store through its adapter, sockets, the epoch log, the
-//! surfaces; and once the cluster is known, gossip, the disk threads and the pump. Down: the surfaces first, so that
-//! nobody asks; then the pump, so that what was answered is written; then the epoch log.
+//! Up: the data directory and its lock, the sandbox, the ports for clients, the store through its adapter, the peer
+//! port, the epoch log; and once the cluster is known, gossip, the disk threads and the pump. Down: the ports for
+//! clients first; then the pump, so that what was answered is written; then the epoch log.
 
 mod front;
+mod reload;
 mod signals;
 mod storage;
+mod supervisor;
 
 use crate::clock::{NodeClock, wall_ms};
 use crate::config::{Config, JoinPolicy};
@@ -15,17 +17,19 @@ use crate::epoch_log::storage::PatientStore;
 use crate::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
 use crate::event::Event;
 use crate::gossip;
-use crate::handle::{Handle, Opening};
+use crate::handle::Handle;
 use crate::keys::ClusterKeys;
+use crate::lifecycle::{Lifecycle, Opened};
 use crate::metrics::Metrics;
 use crate::net::{self, Stopping};
 use crate::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
-use crate::plugins::{self, Plugins};
+use crate::plugins;
 use crate::pump::{self, Ended, PumpParts};
 use crate::security::Security;
+use crate::trace::Tracer;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use front::{Asked, Front};
+use front::{Asked, Basics, Front};
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, Entry, LEVEL, Refusal, State};
 use mks_logic::digest::DigestTable;
@@ -34,12 +38,14 @@ use mks_logic::node::{Node, NodeOptions};
 use mks_logic::port::{ResolverHash, Store, StoreError};
 use mks_logic::scrub;
 use mks_sandbox::Sandbox;
-use signals::{OtherSignals, stop_at_signal};
+pub use reload::Reload;
+use signals::{OtherSignals, StopSignals};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use storage::Opened;
 pub use storage::lock;
+use supervisor::{News, Supervisor};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -69,34 +75,69 @@ pub struct Expelled(String);
 /// # Errors
 /// Everything that keeps a node from starting or makes it stop, in words for its operator. [`Expelled`] where a restart
 /// can't help.
-pub async fn run(config: Config) -> anyhow::Result<()> {
+pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     // Before the store opens its own.
     let files = net::files_max();
     tracing::debug!(files, "limit of open files");
-    let (stop, stopped) = watch::channel(false);
-    let mut tasks = JoinSet::new();
-    let other_signals = OtherSignals::listen()?;
-    tasks.spawn(stop_at_signal(stop.clone()));
+    let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
+    let (stop_signals, other_signals) = (StopSignals::listen()?, OtherSignals::listen()?);
     let _lock = lock(&config.node.data_dir)?;
-    let key = ClusterKeys { own: *config.cluster_key()?.bytes(), second: config.second_key()? };
-    let security = Security::open(config.node.id, config.security_settings(), &key)?;
-    tasks.spawn(other_signals.serve(Arc::clone(&security)));
+    let (supervisor, basics) = (Supervisor::connect()?, basics(&config)?);
+    let Basics { security, lifecycle, tracer, .. } = &basics;
+    let (security, tracer, drain) = (Arc::clone(security), tracer.clone(), Duration::from_millis(config.node.drain_ms));
+    tasks.spawn(stop_signals.serve(stop.clone(), drain, Arc::clone(lifecycle), supervisor.clone()));
+    let reloads = (config.clone(), reload);
+    tasks.spawn(other_signals.serve(reloads, Arc::clone(&security), Arc::clone(lifecycle), supervisor.clone()));
     tasks.spawn(Arc::clone(&security).watch_files());
-    let metrics = Metrics::new();
-    let (sandbox, plugins) = storage::sandbox(&config, &metrics)?;
-    let Some(opened) = storage::open(&config, &sandbox, &metrics, stopped.clone()).await? else {
+    let ended = start(config, basics, supervisor, stop, &mut tasks).await;
+    tasks.shutdown().await;
+    security.close().await;
+    if let Some(tracer) = tracer {
+        tracer.close().await;
+    }
+    ended
+}
+
+fn basics(config: &Config) -> anyhow::Result<Basics> {
+    let me = config.node.id;
+    let key = ClusterKeys { own: *config.cluster_key()?.bytes(), second: config.second_key()? };
+    let security = Security::open(me, config.security_settings(), &key)?;
+    let (metrics, trust) = (Metrics::new(), Trust::new(me, &key, Arc::clone(&security)));
+    let (sandbox, plugins) = storage::sandbox(config, &metrics)?;
+    let tracer = config.traces.endpoint.as_deref().map(|endpoint| Tracer::new(endpoint, me)).transpose();
+    let tracer = tracer.context("can't use traces.endpoint")?;
+    Ok(Basics { key, security, trust, metrics, sandbox, plugins, lifecycle: Arc::default(), tracer })
+}
+
+/// Opens the ports, the store and the epoch log, and serves.
+async fn start(
+    config: Config,
+    basics: Basics,
+    supervisor: Supervisor,
+    stop: watch::Sender<bool>,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<()> {
+    let (listen, mut stopped) = (&config.listen, stop.subscribe());
+    let (client, http) = (bind("clients", listen.client).await?, bind("HTTP", listen.http).await?);
+    let (client_address, http_address) = (client.local_addr()?, http.local_addr()?);
+    let (mut front, asked) = Front::open(&config, &basics, client, http);
+    tasks.spawn(supervisor.clone().follow(front.handle.clone()));
+    let Basics { sandbox, metrics, lifecycle, trust, .. } = &basics;
+    let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
         return Ok(());
     };
-    let sockets = Sockets::bind(&config).await?;
-    let Sockets { client, peer, http, gossip, addresses } = sockets;
-    let trust = Trust::new(config.node.id, &key, Arc::clone(&security));
+    // Only now: other nodes would wait for a port that is open and does not answer.
+    let peer = bind("other nodes", listen.peer).await?;
+    let peer_address = peer.local_addr()?;
+    let gossip = UdpSocket::bind(peer_address).map_err(|error| taken("gossip (UDP)", peer_address, error))?;
+    let addresses = listen.advertised(client_address, peer_address, http_address);
+    lifecycle.opened.get_or_init(|| opened.clone());
+    supervisor.tell(News::Started);
     let log_store = Arc::new(PatientStore::new(Arc::clone(&opened.store)));
-    let (mut front, asked) = Front::open(&config, (&key, &security), (&metrics, &plugins, &opened), (client, http));
-    let mut stops = stopped.clone();
     let log = tokio::select! {
-        log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, &trust)) => log?,
+        log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, trust)) => log?,
         broke = front.broke() => return broke,
-        _ = stops.wait_for(|stop| *stop) => return Ok(()),
+        _ = stopped.wait_for(|stop| *stop) => return Ok(()),
     };
     log_store.set_waiting(true);
     front.log_runs(Arc::clone(&log) as _);
@@ -104,33 +145,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         node = %config.node.id, client = %addresses.client, peer = %addresses.peer, http = %addresses.http,
         engine = opened.store.stats().engine, adapter = opened.adapter, "the node has started"
     );
-    let booted = Booted { config, key, metrics, sandbox, plugins, opened, trust, log, log_store, stop, stopped };
-    let ended = booted.serve((peer, gossip), (front, asked), &mut tasks).await;
-    tasks.shutdown().await;
-    security.close().await;
-    ended
-}
-
-/// The listeners, bound before anything is promised, and what the roster shall say of them.
-struct Sockets {
-    client: TcpListener,
-    peer: TcpListener,
-    http: TcpListener,
-    gossip: UdpSocket,
-    addresses: Addresses,
-}
-
-impl Sockets {
-    async fn bind(config: &Config) -> anyhow::Result<Self> {
-        let listen = &config.listen;
-        let client = bind("clients", listen.client).await?;
-        let peer = bind("other nodes", listen.peer).await?;
-        let http = bind("HTTP", listen.http).await?;
-        let peer_address = peer.local_addr()?;
-        let gossip = UdpSocket::bind(peer_address).map_err(|error| taken("gossip (UDP)", peer_address, error))?;
-        let addresses = listen.advertised(client.local_addr()?, peer_address, http.local_addr()?);
-        Ok(Self { client, peer, http, gossip, addresses })
-    }
+    Booted { config, basics, opened, log, log_store, stop, stopped }.serve((peer, gossip), (front, asked), tasks).await
 }
 
 async fn bind(whom: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -171,12 +186,8 @@ fn builtin(name: &str) -> ResolverHash {
 /// A node whose log runs.
 struct Booted {
     config: Config,
-    key: ClusterKeys,
-    metrics: Arc<Metrics>,
-    sandbox: Arc<Sandbox>,
-    plugins: Arc<Plugins>,
+    basics: Basics,
     opened: Opened,
-    trust: Trust,
     log: Arc<RaftLog>,
     log_store: Arc<PatientStore>,
     stop: watch::Sender<bool>,
@@ -197,25 +208,31 @@ impl Booted {
         let (pump_runs, runs) = watch::channel(false);
         tasks.spawn(peer::serve(
             peer,
-            self.trust.clone(),
-            Arc::clone(&self.metrics),
+            self.basics.trust.clone(),
+            handle.clone(),
             (events.clone(), runs),
-            (control, Arc::clone(self.plugins.components())),
+            control,
             Stopping::new(peers_stopped),
         ));
         // The pump outlives the surfaces: it answers what they let finish.
         let (pump_stop, pump_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
-            Ok(Some(state)) => match self.digests(&state, &handle.opening).await {
+            Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
                 Ok(Some(digests)) => {
                     self.load_plugins(&state).await?;
-                    let source = Arc::new(PeerWire::new(self.trust.clone()));
+                    let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;
                     let pause = Duration::from_millis(self.config.limits.plugin_pause_ms);
-                    tasks.spawn(plugins::keep(Arc::clone(&self.plugins), self.config.node.id, log, source, pause));
+                    tasks.spawn(plugins::keep(
+                        Arc::clone(&self.basics.plugins),
+                        self.config.node.id,
+                        log,
+                        source,
+                        pause,
+                    ));
                     let parts = self.pump_parts(&handle, state, digests, gossip, (events, event_queue), asked)?;
                     let pump = tokio::spawn(pump::run(parts, pump_stopped));
-                    handle.opening.finish();
+                    handle.lifecycle.run();
                     let _ = pump_runs.send(true);
                     self.until_stopped(pump, front, pump_stop).await
                 }
@@ -233,7 +250,7 @@ impl Booted {
 
     /// What is on the disk can be asked before the first request comes.
     async fn load_plugins(&self, state: &Arc<State>) -> anyhow::Result<()> {
-        let (plugins, state) = (Arc::clone(&self.plugins), Arc::clone(state));
+        let (plugins, state) = (Arc::clone(&self.basics.plugins), Arc::clone(state));
         let loaded = tokio::task::spawn_blocking(move || plugins.load(&state));
         loaded.await.context("the thread that loads plugins panicked")
     }
@@ -261,21 +278,21 @@ impl Booted {
         asked: Asked,
     ) -> anyhow::Result<PumpParts> {
         let me = self.config.node.id;
-        let counted = Arc::clone(&self.metrics);
+        let counted = Arc::clone(&self.basics.metrics);
         let on_drop = Arc::new(move |reason| counted.gossip_dropped(reason));
-        let (gossip, datagrams) =
-            gossip::open(gossip, &self.key, me, state.cluster, on_drop).context("can't use the gossip socket")?;
+        let (gossip, datagrams) = gossip::open(gossip, &self.basics.key, me, state.cluster, on_drop)
+            .context("can't use the gossip socket")?;
         let digests = Arc::new(digests);
         let disk = DiskParts {
             store: Arc::clone(&self.opened.store),
-            resolve: Arc::clone(&self.sandbox) as _,
-            types: Arc::clone(&self.sandbox) as _,
+            resolve: Arc::clone(&self.basics.sandbox) as _,
+            types: Arc::clone(&self.basics.sandbox) as _,
             partition_bits: state.partition_bits,
-            metrics: Arc::clone(&self.metrics),
+            metrics: Arc::clone(&self.basics.metrics),
             outlines: Arc::new(SharedOutlines::new(OUTLINE_BITS)),
             digests: Arc::clone(&digests) as _,
             mints: Arc::default(),
-            shadows: Arc::clone(self.plugins.shadows()),
+            shadows: Arc::clone(self.basics.plugins.shadows()),
             sync_message_bytes_max: self.config.limits.sync_message_bytes_max,
             events: events.clone(),
         };
@@ -290,17 +307,18 @@ impl Booted {
         Ok(PumpParts {
             node,
             me,
-            resolve: Arc::clone(&self.sandbox) as _,
+            resolve: Arc::clone(&self.basics.sandbox) as _,
             disk: Disk::start(&disk, READERS).context("can't start the disk threads")?,
             digests,
-            shadows: Arc::clone(self.plugins.shadows()),
+            shadows: Arc::clone(self.basics.plugins.shadows()),
             links: LinkParts {
-                trust: self.trust.clone(),
-                metrics: Arc::clone(&self.metrics),
+                trust: self.basics.trust.clone(),
+                metrics: Arc::clone(&self.basics.metrics),
                 events,
                 clock: NodeClock::new(self.config.node.test_clock_offset_ms),
             },
-            metrics: Arc::clone(&self.metrics),
+            metrics: Arc::clone(&self.basics.metrics),
+            tracer: handle.tracer.clone(),
             calls: asked.calls,
             operators: asked.operators,
             events: event_queue,
@@ -318,14 +336,14 @@ impl Booted {
     async fn digests(
         &self,
         state: &State,
-        opening: &Arc<Opening>,
+        lifecycle: &Arc<Lifecycle>,
     ) -> anyhow::Result<Option<(SharedDigests, Vec<Key>)>> {
         let keyspaces: Vec<_> = state.all_copies_max().collect();
-        let (store, opening, stopped) = (Arc::clone(&self.opened.store), Arc::clone(opening), self.stopped.clone());
+        let (store, lifecycle, stopped) = (Arc::clone(&self.opened.store), Arc::clone(lifecycle), self.stopped.clone());
         let open = move || {
             let (about, mut said) = (store.stats().records_estimate, Instant::now());
             let mut watch = |records| {
-                opening.note(records);
+                lifecycle.digested.store(records, Ordering::Relaxed);
                 if said.elapsed() > OPENING_SAID {
                     said = Instant::now();
                     tracing::info!(records, about, "computing digests: reading every record once");

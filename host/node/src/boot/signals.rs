@@ -1,21 +1,51 @@
 //! Unix signals.
 
+use super::reload::Reload;
+use super::supervisor::{News, Supervisor};
+use crate::config::Config;
+use crate::lifecycle::Lifecycle;
 use crate::security::Security;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// Says stop at the first SIGTERM or SIGINT.
-pub(super) async fn stop_at_signal(stop: watch::Sender<bool>) {
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
-        tracing::error!("can't listen for signals: SIGTERM will end this node before its requests are finished");
-        return;
-    };
-    tokio::select! {
-        _ = term.recv() => tracing::info!("SIGTERM"),
-        _ = int.recv() => tracing::info!("SIGINT"),
+/// SIGTERM and SIGINT.
+pub(super) struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    /// From this call on, they no longer end the process at once.
+    pub(super) fn listen() -> std::io::Result<Self> {
+        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
-    let _ = stop.send(true);
+
+    /// Says stop when a signal has come and the drain has ended. A second signal ends the drain.
+    pub(super) async fn serve(
+        mut self,
+        stop: watch::Sender<bool>,
+        drain: Duration,
+        lifecycle: Arc<Lifecycle>,
+        supervisor: Supervisor,
+    ) {
+        self.next().await;
+        lifecycle.drain();
+        supervisor.tell(News::Stopping);
+        if lifecycle.runs() && !drain.is_zero() {
+            tracing::info!(?drain, "draining: /ready answers 503, and requests are still served");
+            drop(tokio::time::timeout(drain, self.next()).await);
+        }
+        let _ = stop.send(true);
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => tracing::info!("SIGTERM"),
+            _ = self.interrupt.recv() => tracing::info!("SIGINT"),
+        }
+    }
 }
 
 /// Signals that would end the node by default. `logrotate` sends them, and a terminal that is closed sends SIGHUP.
@@ -35,17 +65,30 @@ impl OtherSignals {
         })
     }
 
-    pub(super) async fn serve(mut self, security: Arc<Security>) {
+    pub(super) async fn serve(
+        mut self,
+        (running, reload): (Config, Reload),
+        security: Arc<Security>,
+        lifecycle: Arc<Lifecycle>,
+        supervisor: Supervisor,
+    ) {
         loop {
-            let effect = tokio::select! {
-                _ = self.hangup.recv() => {
-                    security.reload_now();
-                    "SIGHUP reloads only certificates and the block file"
+            tokio::select! {
+                _ = self.hangup.recv() => {}
+                _ = self.first.recv() => { tracing::info!("SIGUSR1 changes nothing"); continue }
+                _ = self.second.recv() => { tracing::info!("SIGUSR2 changes nothing"); continue }
+            }
+            // The end of a reload would tell systemd that a starting or stopping node has started.
+            let tell = |news| {
+                if lifecycle.opened.get().is_some() && !lifecycle.drains() {
+                    supervisor.tell(news);
                 }
-                _ = self.first.recv() => "SIGUSR1 changes nothing",
-                _ = self.second.recv() => "SIGUSR2 changes nothing",
             };
-            tracing::info!("{effect}; restart the node to apply a changed configuration");
+            tell(News::Reloading);
+            security.reload_now();
+            let (running, reload) = (running.clone(), reload.clone());
+            drop(tokio::task::spawn_blocking(move || reload.apply(&running)).await);
+            tell(News::Reloaded);
         }
     }
 }

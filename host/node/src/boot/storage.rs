@@ -3,12 +3,12 @@
 use super::OPENING_SAID;
 use crate::adapters::{self, Chosen};
 use crate::config::Config;
+use crate::lifecycle::{Lifecycle, Opened};
 use crate::metrics::{Metrics, Sample, SampleKind};
 use crate::plugins::Plugins;
 use crate::priority;
 use anyhow::Context as _;
 use mks_logic::id::NodeId;
-use mks_logic::port::Store;
 use mks_sandbox::{Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_store::{Engine, OpenError, Swapping};
 use std::fs::{self, DirBuilder, File};
@@ -18,14 +18,6 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-
-/// What the store was opened with, for status pages.
-#[derive(Clone)]
-pub(super) struct Opened {
-    pub(super) store: Arc<dyn Store>,
-    /// Names and versions of the adapters, or that there is none.
-    pub(super) adapter: String,
-}
 
 /// Takes the data directory for this process alone. The lock ends with the process, however it ends. A new directory is
 /// for nobody else to read.
@@ -61,11 +53,15 @@ pub(super) fn sandbox(config: &Config, metrics: &Metrics) -> anyhow::Result<(Arc
 /// engine or chain is copied first. `None` when the node is stopped meanwhile.
 pub(super) async fn open(
     config: &Config,
-    sandbox: &Sandbox,
+    sandbox: &Arc<Sandbox>,
     metrics: &Metrics,
+    lifecycle: Arc<Lifecycle>,
     stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<Option<Opened>> {
-    let chosen = adapters::choose(config, sandbox)?;
+    // Adapters are compiled here, while the ports must answer.
+    let (settings, sandbox) = (config.clone(), Arc::clone(sandbox));
+    let chosen = spawn_blocking(move || adapters::choose(&settings, &sandbox));
+    let chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
     let Chosen { mut options, adapters, values, name } = chosen;
     options.memtable_bytes = staggered(options.memtable_bytes, config.node.id);
     if let Some(shadow) = &mut options.shadow {
@@ -76,7 +72,7 @@ pub(super) async fn open(
     // compared with the store's.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
-        let open = || mks_store::open_watched(&options, &adapters, &mut progress(stopped));
+        let open = || mks_store::open_watched(&options, &adapters, &mut progress(lifecycle, stopped));
         if compacts { priority::behind(open) } else { open() }
     };
     let opened = spawn_blocking(open);
@@ -96,13 +92,15 @@ pub(super) async fn open(
     Ok(Some(Opened { store, adapter: name }))
 }
 
-/// Says now and then how far a copy is, until the node is stopped.
-fn progress(stopped: watch::Receiver<bool>) -> impl FnMut(Swapping) -> bool {
+/// Shows how far a copy is, until the node is stopped.
+fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl FnMut(Swapping) -> bool {
     let mut said = Instant::now();
     move |Swapping { from, to, checking, entries, about }| {
+        let doing = if checking { "verifying the copy of the store" } else { "copying the store" };
+        let text = format!("this node is {doing} from {from} to {to}: {entries} of about {about} entries so far");
+        lifecycle.copying.store(Some(Arc::new(text)));
         if said.elapsed() > OPENING_SAID {
             said = Instant::now();
-            let doing = if checking { "verifying the copy of the store" } else { "copying the store" };
             tracing::info!(%from, %to, entries, about, "{doing}");
         }
         !*stopped.borrow()

@@ -44,6 +44,7 @@ impl Config {
         }
         in_range(out, &["node.weight"], node.weight.into(), 1, 10_000);
         in_range(out, &["node.workers"], node.workers as u64, 1, 256);
+        in_range(out, &["node.drain_ms"], node.drain_ms, 0, 600_000);
         if node.zone.len() > 64 {
             out.push((&["node.zone"], format!("is {} bytes, the longest is 64", node.zone.len())));
         }
@@ -134,6 +135,15 @@ impl Config {
                      probe before it ends"
                 ),
             ));
+        }
+        if let Some(endpoint) = &self.traces.endpoint
+            && endpoint.strip_prefix("http://").is_none_or(|rest| host_port(rest.trim_end_matches('/')).is_err())
+        {
+            let reason = format!(
+                "is {endpoint:?}, but must be like http://127.0.0.1:4317: OTLP over gRPC, without TLS and without a \
+                 path. A collector on this machine can forward spans over TLS"
+            );
+            out.push((&["traces.endpoint"], reason));
         }
         if let Err(error) = tracing_subscriber::EnvFilter::builder().parse(&self.log.level) {
             let level = &self.log.level;

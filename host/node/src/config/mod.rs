@@ -57,6 +57,8 @@ pub struct Config {
     pub log: Log,
     /// Figures for Prometheus.
     pub metrics: Metrics,
+    /// Distributed tracing.
+    pub traces: Traces,
 }
 
 /// `[node]`
@@ -74,6 +76,8 @@ pub struct Node {
     /// Threads that serve requests. One is fastest where several nodes share few cores (docs/design/architecture.md,
     /// Threads).
     pub workers: usize,
+    /// How long the node serves on after SIGTERM while it is no longer ready, milliseconds.
+    pub drain_ms: u64,
     /// Added to the wall clock, milliseconds. For tests of skewed clocks only.
     pub test_clock_offset_ms: i64,
 }
@@ -86,6 +90,7 @@ impl Default for Node {
             zone: String::new(),
             weight: 100,
             workers: 1,
+            drain_ms: 0,
             test_clock_offset_ms: 0,
         }
     }
@@ -101,7 +106,7 @@ pub struct Listen {
     /// gRPC for other nodes on TCP, gossip on the same port on UDP.
     #[serde(deserialize_with = "address::listen")]
     pub peer: SocketAddr,
-    /// HTTP: `/get`, `/set`, `/v1`, `/health`, `/ready`, `/metrics`.
+    /// HTTP: `/get`, `/set`, `/v1`, `/ui`, `/health`, `/ready`, `/metrics`.
     #[serde(deserialize_with = "address::listen")]
     pub http: SocketAddr,
     /// Host name or IP under which others reach all three, with the ports above.
@@ -175,6 +180,8 @@ pub struct Cluster {
     pub epoch_period_s: u64,
     /// What becomes of a node that joins a cluster that has formed. Counts on the node that leads the epoch log.
     pub join_policy: JoinPolicy,
+    /// The command that warnings suggest for a node that is down. `{node}` stands for its number.
+    pub start_command: String,
 }
 
 /// `cluster.join_policy`
@@ -200,6 +207,7 @@ impl Default for Cluster {
             partition_bits: 8,
             epoch_period_s: 900,
             join_policy: JoinPolicy::Accept,
+            start_command: "systemctl start mks".to_owned(),
         }
     }
 }
@@ -277,6 +285,14 @@ impl Default for Metrics {
     fn default() -> Self {
         Self { enabled: true }
     }
+}
+
+/// `[traces]`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Traces {
+    /// URL of an OpenTelemetry collector, for OTLP over gRPC. `None`: nothing is traced.
+    pub endpoint: Option<String>,
 }
 
 /// `[limits]`: the fields of [`Limits`], which itself knows nothing of files. The compiler keeps the two equal.

@@ -154,7 +154,9 @@ fn commit(parts: &DiskParts, meter: &Meter<'_>, turns: &mut Turns, group: &[Writ
         return true;
     }
     let ports = Ports { resolve: meter, types: meter, ..parts.ports() };
-    let (outcomes, figures, trials) = replica::absorb_shadowed(ports, group, &parts.shadows.settings());
+    let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
+    let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
+    let (outcomes, figures, trials) = replica::absorb_shadowed(ports, group, &shadows);
     let code: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
     turns.committed(Instant::now(), &code, &meter.take());
     parts.metrics.commit(group.len() as u64);

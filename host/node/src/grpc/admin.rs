@@ -8,14 +8,14 @@ mod plugins;
 mod rights;
 mod scrub;
 mod shadows;
+mod status;
 mod store;
 
 use super::convert::{Checker, durability};
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
-use crate::metrics::{Surface, resident_bytes};
+use crate::metrics::Surface;
 use crate::security::{Action, Caller};
-use crate::status;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Plugin, State, Tables};
 use mks_logic::event::HintCount;
@@ -29,9 +29,9 @@ use mks_proto::v1::{
     self, AlterKeyspaceRequest, AlterPluginRequest, AlterPluginResponse, ChangeMembersRequest, ChangePlan,
     CreateKeyspaceRequest, DropKeyspaceRequest, EpochsRequest, EpochsResponse, InstallPluginProgress,
     InstallPluginRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest, ListKeyspacesResponse,
-    ListPluginsRequest, ListPluginsResponse, LogStatus, MemberStatus, MembersRequest, MembersResponse, MovesRequest,
+    ListPluginsRequest, ListPluginsResponse, MemberStatus, MembersRequest, MembersResponse, MovesRequest,
     MovesResponse, PlanChangeRequest, RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest,
-    RingRange, RingRequest, RingResponse, ScrubProgress, ScrubRequest, SealStatus, StatusRequest, StatusResponse,
+    RingRange, RingRequest, RingResponse, ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
 };
 use rights::{Sign, administers, hide_samples, name_of, signed, visible_status};
 use std::sync::Arc;
@@ -48,12 +48,12 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
 /// The service on one node.
 #[derive(Clone, Debug)]
-pub(super) struct AdminService {
+pub(crate) struct AdminService {
     handle: Handle,
 }
 
 impl AdminService {
-    pub(super) const fn new(handle: Handle) -> Self {
+    pub(crate) const fn new(handle: Handle) -> Self {
         Self { handle }
     }
 
@@ -173,29 +173,6 @@ impl AdminService {
     fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
         let epoch = self.handle.epoch_log.watch().borrow().epoch.0;
         keyspace_response(id, (keyspace, wanted), epoch)
-    }
-
-    fn log_status(&self) -> LogStatus {
-        let log = self.handle.epoch_log.status();
-        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        LogStatus {
-            leader: log.leader.map_or(0, |leader| leader.0),
-            term: log.term,
-            applied: log.applied,
-            voters: ids(&log.voters),
-            learners: ids(&log.learners),
-        }
-    }
-
-    fn seals(&self, state: &State) -> SealStatus {
-        let sealing = self.handle.view.load().sealing;
-        SealStatus {
-            closed: state.closed().epoch.0,
-            sealed: state.partitions().map(|partition| state.sealed(partition).epoch.0).collect(),
-            waits: status::seal_waits(&self.handle, state),
-            purging: sealing.map_or(0, |sealing| sealing.purging),
-            purged: sealing.map_or(0, |sealing| sealing.purged),
-        }
     }
 
     fn members(&self) -> Vec<MemberStatus> {
@@ -338,31 +315,16 @@ impl Admin for AdminService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let handle = &self.handle;
-        let (state, view) = (self.state(), handle.view.load_full());
-        let not_ready = status::not_ready(handle);
-        let status = StatusResponse {
-            node: handle.node.0,
-            incarnation: view.incarnation.0,
-            cluster: format!("{:032x}", state.cluster),
-            epoch: state.epoch.0,
-            version: env!("CARGO_PKG_VERSION").into(),
-            ready: not_ready.is_none(),
-            not_ready: not_ready.unwrap_or_default(),
-            uptime_ms: u64::try_from(handle.metrics.uptime().as_millis()).unwrap_or(u64::MAX),
-            store: Some(store::status(self.handle.store_stats(), &self.handle.adapter)),
-            log: Some(self.log_status()),
-            operations: view.operations,
-            warnings: status::warnings(handle),
-            resident_bytes: resident_bytes(),
-            scrub: Some(scrub::status(&view.scrub)),
-            seals: Some(self.seals(&state)),
-        };
-        Ok(Response::new(visible_status(&*Caller::of(&request)?, status)))
+        Ok(Response::new(visible_status(&*Caller::of(&request)?, self.status())))
+    }
+
+    async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> Result<Response<v1::DiagnoseResponse>, Status> {
+        Ok(Response::new(crate::status::diagnose(&self.handle).await))
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
-        Ok(Response::new(MembersResponse { members: self.members() }))
+        let removed = self.state().removed.keys().map(|node| node.0).collect();
+        Ok(Response::new(MembersResponse { members: self.members(), removed }))
     }
 
     async fn ring(&self, request: Request<RingRequest>) -> Result<Response<RingResponse>, Status> {
@@ -449,6 +411,13 @@ impl Admin for AdminService {
         let mut list = self.list_of_plugins().await;
         hide_samples(&*Caller::of(&request)?, &mut list.plugins);
         Ok(Response::new(list))
+    }
+
+    async fn list_conflicts(
+        &self,
+        request: Request<v1::ListConflictsRequest>,
+    ) -> Result<Response<v1::ListConflictsResponse>, Status> {
+        Ok(Response::new(shadows::conflicts(self.handle.plugins.shadows(), &*Caller::of(&request)?)))
     }
 
     async fn remove_plugin(

@@ -9,6 +9,7 @@ use crate::net::{Refused, Stopping, Unread};
 use crate::scan::{Scan, Step};
 use crate::security::Caller;
 use crate::token::Seals;
+use crate::trace::{Span, TRACEPARENT};
 use crate::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
@@ -51,11 +52,14 @@ impl KvService {
         // Clients with a retry policy add it from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
         let timeout = timeout_of(request.metadata());
+        let span = handle.tracer.as_ref().and_then(|tracer| {
+            tracer.request(|| caller.method_path().to_owned(), request.metadata().get(TRACEPARENT).map(AsRef::as_ref))
+        });
         let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
         request.retried |= retried;
         request.connection = unread.connection(handle.node);
         let seals = handle.seals(&request);
-        let reply = handle.call(request).await;
+        let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
         // Whether there is room: the answer itself takes it, and is made before another call has a turn.
         drop(unread.hold(&reply)?);

@@ -7,6 +7,7 @@ mod kv;
 mod refusal;
 mod session;
 
+pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;
 
 use crate::handle::Handle;
@@ -14,7 +15,6 @@ use crate::metrics::Surface;
 use crate::net::{CallLimits, Stopping, serve_routes};
 use crate::status;
 use access::AccessService;
-use admin::AdminService;
 use anyhow::Context;
 use kv::KvService;
 use mks_proto::v1::access_server::AccessServer;

@@ -7,7 +7,7 @@
 
 use super::convert::{self, Checker};
 use crate::fault::{Fault, Reason};
-use crate::handle::{Handle, SessionReply, Waiter};
+use crate::handle::{Call, Handle, SessionReply, Waiter};
 use crate::metrics::{Open, Surface};
 use crate::net::{Held, Refused, Stopping, Unread};
 use crate::security::Caller;
@@ -144,7 +144,8 @@ impl<I> Session<I> {
                     request.connection = self.unread.connection(self.handle.node);
                     let seals = Seals::of(&self.handle.tokens, &state, &request);
                     let (unread, replies) = (Arc::clone(&self.unread), self.sender.clone());
-                    self.handle.submit(request, Waiter::Session { id, seals, unread, replies });
+                    let waiter = Waiter::Session { id, seals, unread, replies };
+                    self.handle.submit(Call { request, waiter, trace: None });
                 }
                 Err(fault) => {
                     if fault.reason.blames_input() {

@@ -159,7 +159,7 @@ async fn write(
 }
 
 /// The whole body, refused as soon as it is known to be too long: where its length is announced, before any of it.
-async fn read_body(handle: &Handle, body: Body, max: usize) -> Result<Bytes, Refusal> {
+pub(super) async fn read_body(handle: &Handle, body: Body, max: usize) -> Result<Bytes, Refusal> {
     let too_large = |bytes: u64| Fault::from(OpError::TooLarge { what: "the value", bytes, max: max as u64 });
     let announced = body.size_hint().lower();
     if announced > max as u64 {

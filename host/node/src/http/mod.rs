@@ -1,24 +1,28 @@
-//! The HTTP surface: keys and values for `curl`, and the pages that machines look at (`/health`, `/ready`, `/metrics`).
+//! The HTTP surface: keys and values for `curl`, the dashboard, and the pages for probes and Prometheus.
 //!
 //! It builds the same messages as a gRPC client and hands them to the same checks, so that both surfaces refuse alike.
 
+mod admin;
 mod answer;
 mod keys;
 mod lists;
 mod origin;
 pub mod params;
 mod stray;
+mod ui;
 
+use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::metrics::{Format, Surface};
-use crate::net::{self, Outgoing, Stopping, Unread};
+use crate::net::{self, Outgoing, Seat, Stopping, Unread};
 use crate::security::{Caller, Connection};
 use crate::status;
+use crate::trace::{TRACEPARENT, Tracer};
 use answer::Refusal;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY};
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
@@ -57,9 +61,10 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
     let (metrics, router) = (handle.metrics.clone(), router(handle.clone(), stopping.clone()));
-    let door = stopping.clone();
-    let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream| {
-        connection(stream, router.clone(), handle.clone(), door.clone())
+    let (door, probes) = (stopping.clone(), probes(handle.clone()));
+    let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, seat| {
+        let router = if seat == Seat::Regular { &router } else { &probes };
+        connection(stream, seat, router.clone(), handle.clone(), door.clone())
     });
     let life = async {
         shutdown.await;
@@ -69,7 +74,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     Ok(())
 }
 
-async fn connection(socket: TcpStream, router: Router, handle: Handle, stopping: Stopping) {
+async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handle, stopping: Stopping) {
     let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
         return;
     };
@@ -98,6 +103,7 @@ async fn connection(socket: TcpStream, router: Router, handle: Handle, stopping:
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
+        .keep_alive(seat == Seat::Regular)
         .max_headers(HEADERS_MAX)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
@@ -121,8 +127,8 @@ async fn connection(socket: TcpStream, router: Router, handle: Handle, stopping:
 }
 
 /// All routes. Each needs a line in [`crate::security::METHODS`].
-pub fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
-    [
+pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
+    let own = [
         ("/health", get(health)),
         ("/ready", get(ready)),
         ("/metrics", get(metrics)),
@@ -133,20 +139,45 @@ pub fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         ("/v1/keyspaces/{keyspace}/watch", get(lists::watch)),
         ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
-    ]
+    ];
+    own.into_iter().chain(admin::routes()).chain(ui::routes()).collect()
+}
+
+fn guarded(route: &'static str, methods: MethodRouter<Handle>) -> MethodRouter<Handle> {
+    methods.layer(from_fn_with_state(route, authorize))
 }
 
 fn router(handle: Handle, stopping: Stopping) -> Router {
     let served = routes().into_iter().filter(|(path, _)| handle.serves_metrics || *path != "/metrics");
-    let guarded =
-        |route: &'static str, methods: MethodRouter<Handle>| methods.layer(from_fn_with_state(route, authorize));
     served
         .fold(Router::new(), |router, (route, methods)| {
-            router.route(route, guarded(route, methods.fallback(wrong_method)))
+            let methods = guarded(route, methods.fallback(wrong_method));
+            match &handle.tracer {
+                Some(tracer) => router.route(route, methods.layer(from_fn_with_state((route, tracer.clone()), trace))),
+                None => router.route(route, methods),
+            }
         })
         .fallback(guarded("", any(wrong_path)))
         .layer(Extension(stopping))
         .with_state(handle)
+}
+
+/// The routes of a connection beyond the limit.
+fn probes(handle: Handle) -> Router {
+    let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+    Router::new()
+        .route("/health", guarded("/health", get(health)))
+        .route("/ready", guarded("/ready", get(ready)))
+        .fallback(async move || Refusal::from(Fault::new(Reason::Busy, message)))
+        .with_state(handle)
+}
+
+async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: Request<Body>, next: Next) -> Response {
+    let traceparent = request.headers().get(TRACEPARENT).map(AsRef::as_ref);
+    match tracer.request(|| format!("{} {route}", request.method()), traceparent) {
+        Some(span) => span.as_parent().around(next.run(request)).await,
+        None => next.run(request).await,
+    }
 }
 
 /// The caller of a request, for its handler.
@@ -159,13 +190,19 @@ async fn authorize(
     mut request: Request<Body>,
     next: Next,
 ) -> Response {
-    match Caller::admit(&client, route, request.headers()).await {
+    // The dashboard has a login form, and a challenge would open the browser's own.
+    let is_script = request.headers().contains_key("x-requested-with");
+    let mut response = match Caller::admit(&client, route, request.headers()).await {
         Ok(caller) => {
             request.extensions_mut().insert(caller);
             next.run(request).await
         }
         Err(fault) => Refusal::from(fault).into_response(),
+    };
+    if is_script && response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
+    response
 }
 
 /// The process lives; that is all.
@@ -177,8 +214,8 @@ async fn health() -> &'static str {
 async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Response {
     let why = match status::not_ready(&handle) {
         None => return "ready\n".into_response(),
-        Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why,
-        Some(_) => "this node is not ready; its log and `mks status` say why".to_owned(),
+        Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why.text,
+        Some(why) => format!("this node is not ready ({}); its log and `mks status` say more", why.code),
     };
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).passing().into_response()
 }
@@ -186,17 +223,22 @@ async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Respo
 async fn metrics(State(handle): State<Handle>, headers: HeaderMap) -> Response {
     let accept: Vec<_> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
     let format = Format::accepted(&accept.join(","));
-    ([(CONTENT_TYPE, format.content_type()), (VARY, "accept")], format.convert(handle.metrics.encode())).into_response()
+    let page = format.convert(handle.metrics.encode_with(status::gauges(&handle)));
+    ([(CONTENT_TYPE, format.content_type()), (VARY, "accept")], page).into_response()
 }
 
 async fn wrong_path(State(handle): State<Handle>, uri: Uri) -> Response {
-    let message = format!("{} does not exist; keys are at /v1/keyspaces/KEYSPACE/keys/KEY", uri.path());
+    let message = format!(
+        "{} does not exist; keys are at /v1/keyspaces/KEYSPACE/keys/KEY, and the dashboard is at /ui",
+        uri.path()
+    );
     Refusal::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", message).counted(&handle)
 }
 
 async fn wrong_method(State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
     let allowed = match uri.path() {
         "/set" => "GET, HEAD, POST",
+        "/v1/login" => "POST",
         path if path.starts_with("/v1/") && path.contains("/keys/") => "GET, HEAD, PUT, DELETE",
         _ => "GET, HEAD",
     };

@@ -19,29 +19,39 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 use tracing::Level;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 /// How long the end of the process waits for stderr to take the last lines.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// The log of this process. Dropping it writes what is left.
-#[derive(Debug)]
-pub struct Log(Arc<Sink>);
+#[expect(missing_debug_implementations, reason = "it has a closure")]
+pub struct Log {
+    sink: Arc<Sink>,
+    /// Changes which lines are written.
+    pub set_level: SetLevel,
+}
+
+/// Takes a value of `log.level`.
+pub type SetLevel = Arc<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
 
 /// Sends this process's log lines and panics to stderr.
 ///
 /// # Errors
 /// When the level makes no sense, when the process has a log already, or when the system gives no thread.
 pub fn start(config: &config::Log) -> anyhow::Result<Log> {
-    let filter = tracing_subscriber::EnvFilter::builder().parse(directives(&config.level))?;
     let form = match config.format {
         LogFormat::Text => Form::Text,
         LogFormat::Json => Form::Json,
     };
     let sink = Arc::new(Sink::new(form, Box::new(Instant::now)));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(sink::Lines(Arc::clone(&sink)));
+    let (filter, handle) = reload::Layer::new(filter_of(&config.level)?);
+    let (log, lines) = (Registry::default().with(filter), fmt::layer().with_writer(sink::Lines(Arc::clone(&sink))));
     let started = match form {
-        Form::Text => log.with_ansi(io::stderr().is_terminal()).try_init(),
-        Form::Json => log.json().flatten_event(true).try_init(),
+        Form::Text => log.with(lines.with_ansi(io::stderr().is_terminal())).try_init(),
+        Form::Json => log.with(lines.json().flatten_event(true)).try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("can't start the log: {error}"))?;
     // A descriptor of its own: a write that blocks must not hold the lock of `std::io::stderr`.
@@ -50,7 +60,7 @@ pub fn start(config: &config::Log) -> anyhow::Result<Log> {
     thread::Builder::new().name("mks-log".into()).spawn(move || writer.write_to(stderr.into()))?;
     let panics = Arc::clone(&sink);
     panic::set_hook(Box::new(move |panic| panics.say(Level::ERROR, &describe(panic))));
-    Ok(Log(sink))
+    Ok(Log { sink, set_level: Arc::new(move |level| Ok(handle.reload(filter_of(level)?)?)) })
 }
 
 impl Drop for Log {
@@ -58,8 +68,12 @@ impl Drop for Log {
         if !thread::panicking() {
             drop(panic::take_hook());
         }
-        self.0.close(LAST_LINES);
+        self.sink.close(LAST_LINES);
     }
+}
+
+fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
+    Ok(EnvFilter::builder().parse(directives(level))?)
 }
 
 /// A plain level is about this program; the libraries below it speak up only when something is wrong.

@@ -284,9 +284,17 @@ impl Metrics {
     /// All figures as a page for collectors, in [`Format::OpenMetrics`].
     #[must_use]
     pub fn encode(&self) -> String {
+        self.encode_with(Vec::new())
+    }
+
+    /// The page with more figures, whose source the registry must not keep alive.
+    #[must_use]
+    pub fn encode_with(&self, samples: Vec<Sample>) -> String {
+        let mut more = Registry::with_prefix("mks");
+        more.register_collector(Box::new(Scraper::new(Box::new(move || samples.clone()))));
         let mut out = String::with_capacity(16 << 10);
         // Writing to a String can't fail; an encoder that does leaves what came before it.
-        if text::encode(&mut out, &self.registry()).is_err() {
+        if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }
         out

@@ -17,7 +17,7 @@ const FIGURES: [Figure; 4] = [
 /// One of each for each keyspace that is shadowed.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (keyspace, shadow) in shadows.settings().iter() {
+    for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {
         let (Some(page), Some(named)) = (shadows.page(*keyspace), state.keyspaces.get(keyspace)) else { continue };
         let plugin =
             state.plugins.get(&shadow.candidate).map_or_else(String::new, mks_logic::cluster::Plugin::full_name);

@@ -101,7 +101,7 @@ pub async fn serve_routes(
     let patience = Patience::of(surface);
     let door =
         Door { routes: routes.prepare(), limits, patience, surface, metrics: shared, intake, security, stopping: stop };
-    net::accept(listener, surface, metrics, stopping, move |stream| door.clone().connection(stream)).await;
+    net::accept(listener, surface, metrics, stopping, move |stream, _| door.clone().connection(stream)).await;
 }
 
 /// How long a port waits for those who are connected.

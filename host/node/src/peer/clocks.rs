@@ -12,9 +12,9 @@ const NEAR_MS: u64 = 250;
 #[must_use]
 pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -> Frame {
     if hybrid.ms() <= wall_ms + NEAR_MS {
-        Frame { clock: hybrid.0, messages, wall_ms, hybrid: 0, level: LEVEL }
+        Frame { clock: hybrid.0, messages, wall_ms, hybrid: 0, level: LEVEL, traces: Vec::new() }
     } else {
-        Frame { clock: Hlc::from_ms(wall_ms).0, messages, wall_ms, hybrid: hybrid.0, level: LEVEL }
+        Frame { clock: Hlc::from_ms(wall_ms).0, messages, wall_ms, hybrid: hybrid.0, level: LEVEL, traces: Vec::new() }
     }
 }
 

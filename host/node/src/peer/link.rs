@@ -6,11 +6,12 @@ use crate::clock::NodeClock;
 use crate::epoch_log::Kind;
 use crate::event::Event;
 use crate::metrics::Metrics;
+use crate::trace::Parent;
 use futures_util::stream::{self, Stream};
 use mks_logic::id::NodeId;
 use mks_logic::message::Message;
 use mks_logic::page::Listed;
-use mks_proto::v1::{ControlRequest, Frame, PeerMessage};
+use mks_proto::v1::{ControlRequest, Frame, PeerMessage, TracedMessage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
@@ -51,10 +52,13 @@ pub struct LinkParts {
 #[derive(Debug)]
 pub struct Link {
     address: String,
-    outbox: mpsc::UnboundedSender<Message>,
+    outbox: mpsc::UnboundedSender<Queued>,
     load: Arc<Load>,
     task: JoinHandle<()>,
 }
+
+/// A message, and its span if it is traced.
+type Queued = (Message, Option<Parent>);
 
 /// What lies in an outbox; the queue itself has no bound of its own.
 #[derive(Debug, Default)]
@@ -88,7 +92,7 @@ impl Link {
     /// Puts a message into the outbox. False when it is full, or the message larger than the peer would take: it is
     /// dropped.
     #[must_use]
-    pub fn send(&self, message: Message) -> bool {
+    pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = weight(&message);
         if bytes > MESSAGE_BYTES_MAX {
             // It would break the stream for all others, again whenever somebody asks for it.
@@ -106,7 +110,7 @@ impl Link {
         }
         self.load.messages.fetch_add(1, Ordering::Relaxed);
         self.load.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.outbox.send(message).is_ok()
+        self.outbox.send((message, trace)).is_ok()
     }
 }
 
@@ -155,7 +159,7 @@ async fn keep(
     peer: NodeId,
     address: String,
     parts: LinkParts,
-    queue: mpsc::UnboundedReceiver<Message>,
+    queue: mpsc::UnboundedReceiver<Queued>,
     load: Arc<Load>,
 ) {
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
@@ -193,12 +197,12 @@ async fn serve(
     peer: NodeId,
     mut dialed: Dialed,
     parts: &LinkParts,
-    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Message>>>,
+    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Queued>>>,
     load: &Arc<Load>,
 ) -> Result<(), tonic::Status> {
     let mut queue = Arc::clone(queue).lock_owned().await;
     // What waited for the last connection is not wanted any more: whoever still waits asks again when the link is up.
-    while let Ok(message) = queue.try_recv() {
+    while let Ok((message, _)) = queue.try_recv() {
         load.took(&message);
     }
     let frames = frames(queue, Arc::clone(load), Arc::clone(&parts.metrics), Arc::clone(&parts.clock));
@@ -216,7 +220,7 @@ async fn serve(
 
 /// Frames of whatever lies in the queue; an empty one when nothing did for a while.
 fn frames(
-    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Message>>,
+    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Queued>>,
     load: Arc<Load>,
     metrics: Arc<Metrics>,
     clock: Arc<NodeClock>,
@@ -225,10 +229,11 @@ fn frames(
     idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stream::poll_fn(move |cx| {
         let mut messages: Vec<PeerMessage> = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut traces) = (0, Vec::new());
         while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES {
             match queue.poll_recv(cx) {
-                Poll::Ready(Some(message)) => {
+                Poll::Ready(Some((message, trace))) => {
+                    traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
                     load.took(&message);
                     bytes += weight(&message);
                     messages.push(convert::to_wire(message));
@@ -241,7 +246,7 @@ fn frames(
             return Poll::Pending;
         }
         metrics.peer_sent(messages.len() as u64);
-        Poll::Ready(Some(clocks::to_wire(clock.frame(), messages)))
+        Poll::Ready(Some(Frame { traces, ..clocks::to_wire(clock.frame(), messages) }))
     })
 }
 
@@ -284,8 +289,15 @@ mod tests {
         let small = FRAME_BYTES / FRAME_MESSAGES_MAX - 64;
         let mut messages: Vec<_> = (1..FRAME_MESSAGES_MAX).map(|_| convert::to_wire(write(small))).collect();
         messages.push(convert::to_wire(write(VALUE_BYTES_MAX)));
-        let bytes =
-            Frame { clock: u64::MAX, messages, wall_ms: u64::MAX, hybrid: u64::MAX, level: u32::MAX }.encoded_len();
+        let bytes = Frame {
+            clock: u64::MAX,
+            messages,
+            wall_ms: u64::MAX,
+            hybrid: u64::MAX,
+            level: u32::MAX,
+            traces: Vec::new(),
+        }
+        .encoded_len();
         assert!(bytes < FRAME_BYTES_LIMIT, "{bytes}");
         assert!(weight(&write(VALUE_BYTES_MAX)) < MESSAGE_BYTES_MAX);
     }
@@ -300,7 +312,7 @@ mod tests {
             let answer = Some(vec![0; bytes].into());
             Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer }) }
         };
-        assert!(!link.send(viewed(MESSAGE_BYTES_MAX)));
-        assert!(link.send(viewed(VALUE_BYTES_MAX)));
+        assert!(!link.send(viewed(MESSAGE_BYTES_MAX), None));
+        assert!(link.send(viewed(VALUE_BYTES_MAX), None));
     }
 }

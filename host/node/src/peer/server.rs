@@ -3,17 +3,22 @@
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
 use crate::event::Event;
+use crate::handle::Handle;
 use crate::metrics::{Metrics, Surface};
 use crate::net::{CallLimits, Intake, Stopping, serve_routes};
 use crate::security::Connection;
+use crate::status;
+use crate::trace::Parent;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks_logic::id::NodeId;
+use mks_logic::message::Tag;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
-use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, Frame};
-use mks_sandbox::Components;
+use mks_proto::v1::{
+    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, NodeReport,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -34,10 +39,9 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct PeerService {
-    metrics: Arc<Metrics>,
+    handle: Handle,
     events: mpsc::Sender<Event>,
     control: Arc<dyn ControlPlane>,
-    components: Arc<Components>,
     /// Somebody takes the events.
     runs: watch::Receiver<bool>,
     stopping: Stopping,
@@ -47,13 +51,13 @@ struct PeerService {
 pub async fn serve(
     listener: TcpListener,
     trust: Trust,
-    metrics: Arc<Metrics>,
+    handle: Handle,
     (events, runs): (mpsc::Sender<Event>, watch::Receiver<bool>),
-    (control, components): (Arc<dyn ControlPlane>, Arc<Components>),
+    control: Arc<dyn ControlPlane>,
     stopping: Stopping,
 ) {
-    let (shared, stop) = (Arc::clone(&metrics), stopping.clone());
-    let service = PeerService { metrics: shared, events, control, components, runs, stopping: stop };
+    let metrics = Arc::clone(&handle.metrics);
+    let service = PeerService { handle, events, control, runs, stopping: stopping.clone() };
     let service = PeerServer::new(service)
         .max_decoding_message_size(FRAME_BYTES_LIMIT)
         .max_encoding_message_size(FRAME_BYTES_LIMIT);
@@ -90,7 +94,8 @@ impl Peer for PeerService {
 
     async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
         let from = sender(&request)?;
-        let (metrics, events, stopping) = (Arc::clone(&self.metrics), self.events.clone(), self.stopping.clone());
+        let (metrics, events, stopping) =
+            (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
         let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
         // The caller sees the end of this stream when we stop reading its own.
         let ended = stream::once(async move {
@@ -115,13 +120,17 @@ impl Peer for PeerService {
         Ok(Response::new(ControlResponse { body }))
     }
 
+    async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
+        Ok(Response::new(status::report(&self.handle)))
+    }
+
     async fn component(&self, request: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
         let ComponentRequest { hash, offset } = request.into_inner();
         let hash = <[u8; 32]>::try_from(&hash[..]).map(ResolverHash).map_err(|_| {
-            self.metrics.malformed(Surface::Peer);
+            self.handle.metrics.malformed(Surface::Peer);
             Status::invalid_argument("a hash has 32 bytes")
         })?;
-        let components = Arc::clone(&self.components);
+        let components = Arc::clone(self.handle.plugins.components());
         let piece = tokio::task::spawn_blocking(move || components.piece(hash, offset, PIECE_BYTES_MAX));
         let piece = piece.await.map_err(|_| Status::internal("the read failed"))?;
         let piece = piece.map_err(|error| Status::unavailable(format!("this node can't read its disk: {error}")))?;
@@ -152,7 +161,8 @@ async fn take_frames(
                 }
             }
         }
-        let frame = Event::Frame { from, clock, level, messages: good };
+        let traces = frame.traces.iter().filter_map(|one| Some((Tag(one.tag), Parent::parse(&one.traceparent)?)));
+        let frame = Event::Frame { from, clock, level, messages: good, traces: traces.collect() };
         if events.send(frame).await.is_err() {
             break;
         }

@@ -3,11 +3,12 @@
 use super::Trust;
 use super::dial::{Dialed, reason};
 use crate::epoch_log::{Kind, Wire, WireError};
+use crate::handle::Reports;
 use crate::plugins::Source;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::port::ResolverHash;
-use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest};
+use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, NodeReport};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Mutex, PoisonError};
@@ -16,6 +17,8 @@ use tonic::Code;
 
 /// How long a piece of a component may take.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a diagnosis waits for another node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Addresses whose channels are kept at most; members are far fewer.
 const CHANNELS_MAX: usize = 1_024;
 
@@ -91,6 +94,21 @@ impl Source for PeerWire {
             let answer = answer.map_err(|_| "it did not answer in time".to_owned())?;
             let ComponentPiece { total, piece } = answer.map_err(|status| reason(&status))?;
             Ok((total, piece))
+        })
+    }
+}
+
+impl Reports for PeerWire {
+    fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let answer =
+                channel.call(DiagnoseRequest {}, |mut client, request| async move { client.report(request).await });
+            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
+            answer.map_err(|_| "it did not answer in time".to_owned())?.map_err(|status| match status.code() {
+                Code::Unimplemented => "it runs an older release; ask it with `mks status`".to_owned(),
+                _ => reason(&status),
+            })
         })
     }
 }

@@ -7,6 +7,7 @@
 //!
 //! What is absent: decisions about who uses what, and native code on the network.
 
+mod conflicts;
 mod fetch;
 mod keeper;
 mod shadows;

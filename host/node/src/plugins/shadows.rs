@@ -4,6 +4,7 @@
 //! The thread is there while anything shadows. It takes half of a core at most, and asks a candidate that has failed
 //! only once a second: an endless loop must not take the time of clients.
 
+use super::conflicts::Conflicts;
 use crate::clock::wall_ms;
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Shadows as Settings, State};
@@ -38,6 +39,8 @@ pub struct Shadows {
     /// `None`: nothing shadows.
     queue: Mutex<Option<SyncSender<Trial>>>,
     desk: Arc<Desk>,
+    /// The latest conflicts of all keyspaces.
+    pub conflicts: Conflicts,
 }
 
 /// What the thread shares.
@@ -57,11 +60,18 @@ impl Shadows {
     /// `code` asks candidates, and holds nothing against them.
     #[must_use]
     pub fn new(code: Arc<dyn Rehearse>) -> Self {
-        Self { code, settings: ArcSwap::default(), queue: Mutex::default(), desk: Arc::default() }
+        Self {
+            code,
+            settings: ArcSwap::default(),
+            queue: Mutex::default(),
+            desk: Arc::default(),
+            conflicts: Conflicts::default(),
+        }
     }
 
     /// What shadows what from now on.
     pub fn learn(&self, state: &State) {
+        self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
         if settings == **self.settings.load() {
             return;
@@ -77,15 +87,21 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// What shadows what.
+    /// What shadows what, for work with these resolvers. It includes the keyspaces that are due for a sample.
     #[must_use]
-    pub fn settings(&self) -> Arc<Settings> {
-        self.settings.load_full()
+    pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
+        let mut settings = self.settings.load_full();
+        self.conflicts.ask_for(&mut settings, resolvers);
+        settings
     }
 
     /// Queues trials, or writes down that there was no time for them.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
+            self.conflicts.note(&trial);
+            if trial.shadow.candidate == trial.shadow.active {
+                continue;
+            }
             if let Some(trial) = self.refused(trial) {
                 self.desk.book().pass_over(&trial);
             }
@@ -93,16 +109,15 @@ impl Shadows {
     }
 
     /// Queues what a reader was shown, if somebody shall be asked about it too.
-    pub fn offer_read(&self, job: &AskJob, told: &Told) {
-        let settings = self.settings.load();
+    pub fn offer_read(&self, settings: &Settings, job: &AskJob, told: &Told) {
         let trial = match (&job.question, told) {
             (Question::Merge(siblings), Told::Merge(Ok(merged))) => {
-                Trial::by_value(&settings, job.code, &job.key, siblings, merged)
+                Trial::by_value(settings, job.code, &job.key, siblings, merged)
             }
             (Question::View { states, text }, Told::View(Ok(answer))) => {
                 let (states, question, answer) = (states.clone(), text.clone(), answer.clone());
                 let called = || Called::Question { states, question, answer };
-                Trial::by_type(&settings, job.code, &job.key, called)
+                Trial::by_type(settings, job.code, &job.key, called)
             }
             _ => None,
         };
@@ -236,7 +251,7 @@ mod tests {
         let siblings = Siblings { key: "k".into(), versions, values: vec!["a".into(), "b".into()] };
         let key = Key { keyspace: KEYSPACE, partition_key: "k".into(), sort_key: "".into() };
         let job = AskJob { job: JobId(1), key, code, question: Question::Merge(Box::new(siblings)), until: 0 };
-        shadows.offer_read(&job, &Told::Merge(Ok(merged)));
+        shadows.offer_read(&shadows.settings.load(), &job, &Told::Merge(Ok(merged)));
     }
 
     fn figures(shadows: &Shadows) -> mks_logic::shadow::Figures {
@@ -292,6 +307,6 @@ mod tests {
         shadows.learn(&State::default());
         until(|| Arc::strong_count(&candidate) == 2);
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
-        assert!(shadows.page(KEYSPACE).is_none() && shadows.settings().is_empty());
+        assert!(shadows.page(KEYSPACE).is_none() && shadows.settings.load().is_empty());
     }
 }

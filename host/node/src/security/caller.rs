@@ -138,6 +138,10 @@ impl Caller {
         self.method.changes.then(unconfirmed)
     }
 
+    pub(crate) const fn method_path(&self) -> &'static str {
+        self.method.path
+    }
+
     /// The latest state, for [`Self::permit`].
     pub(crate) fn state(&self) -> Arc<State> {
         self.security().state()

@@ -62,13 +62,13 @@ impl Security {
     }
 
     /// Follows changes of the files, and logs each warning when it first appears.
-    pub(crate) async fn watch_files(self: Arc<Self>) {
+    pub async fn watch_files(self: Arc<Self>) {
         let (mut loaded, mut logged) = (Loaded::default(), Vec::new());
         loop {
             let security = Arc::clone(&self);
             loaded = tokio::task::spawn_blocking(move || security.reload(loaded)).await.unwrap_or_default();
             let warnings = self.lasting_warnings();
-            warnings.iter().filter(|new| !logged.contains(*new)).for_each(|warning| tracing::warn!("{warning}"));
+            warnings.iter().filter(|new| !logged.contains(*new)).for_each(|warning| tracing::warn!("{}", warning.text));
             logged = warnings;
             drop(tokio::time::timeout(READ_PERIOD, self.reload.notified()).await);
         }

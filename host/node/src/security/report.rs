@@ -5,6 +5,7 @@ use super::{Security, lock};
 use crate::clock::wall_ms;
 use crate::metrics::SampleKind::{Counter, Gauge};
 use crate::metrics::{Sample, plain};
+use crate::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::access::Mode;
 use mks_proto::moment;
 use mks_proto::v1::TrialRefusal;
@@ -12,6 +13,7 @@ use mks_tls::Port;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+const CHECK_CONFIG: &str = "mks config check --config /etc/mks/mks.toml";
 const EXPIRY_WARNING_S: u64 = 30 * 86_400;
 const TRIAL_SHOWN_MS: u64 = 3_600_000;
 const PLAIN_SHOWN_MS: u64 = 600_000;
@@ -26,37 +28,46 @@ pub(super) struct Counters {
 }
 
 impl Security {
-    /// For `mks status`.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
         let mut warnings = self.lasting_warnings();
-        warnings.extend(lock(&self.file_problems).iter().cloned());
-        warnings.extend(self.plain_clients());
+        let not_loaded = |text: &String| Code::FileNotLoaded.warn_on(self.node, text, CHECK_CONFIG);
+        warnings.extend(lock(&self.file_problems).iter().map(not_loaded));
+        warnings.extend(self.plain_clients().map(|text| Code::PlainConnections.warn_on(self.node, text, "ss -tnp")));
         let dropped = self.audit.dropped.load(Ordering::Relaxed);
         if dropped > 0 {
-            warnings.push(format!(
+            let text = format!(
                 "the audit log has lost {dropped} lines since this node started: it was too slow, or could not be \
                  written. Check audit.to, its disk, and the log of the node"
-            ));
+            );
+            warnings.push(Code::AuditLinesLost.warn_on(self.node, text, SHOW_LOG));
         }
         warnings
     }
 
     /// Those whose text stays the same, so that the log has each once.
-    pub(super) fn lasting_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.open_ports());
+    pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
+        let mut warnings =
+            Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));
         let Some(tls) = self.tls.load_full() else { return warnings };
         let now_s = wall_ms() / 1_000;
         for (what, end_s) in [("certificate", tls.certificate.not_after_s), ("CA certificate", tls.ca_not_after_s)] {
             if end_s < now_s + EXPIRY_WARNING_S {
-                let (verb, end) = (if end_s < now_s { "expired" } else { "expires" }, moment(end_s * 1_000));
-                warnings.push(format!(
-                    "the {what} of this node {verb} on {end} UTC; new connections fail from then on. Run `mks cert \
-                     renew`, and copy the files to the node"
-                ));
+                let (code, verb) = if end_s < now_s {
+                    (Code::CertificateInvalid, "expired")
+                } else {
+                    (Code::CertificateExpires, "expires")
+                };
+                let text = format!(
+                    "the {what} of this node {verb} on {} UTC; new connections fail from then on. Run `mks cert \
+                     renew`, and copy the files to the node",
+                    moment(end_s * 1_000)
+                );
+                warnings.push(code.warn(text, "mks cert renew secure"));
             }
         }
         if self.is_revoked(tls.certificate.key) {
-            warnings.push("the certificate of this node is revoked. Issue a new one with `mks cert node`".to_owned());
+            let text = "the certificate of this node is revoked. Issue a new one with `mks cert node`";
+            warnings.push(Code::CertificateInvalid.warn(text, "mks cert node --help"));
         }
         warnings
     }

@@ -2,10 +2,30 @@
 
 use super::waits::named;
 use crate::handle::Handle;
+use crate::warning::{Code, Warning};
 use mks_logic::cluster::{Awaited, State};
 use mks_logic::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
+
+/// Epochs that tombstone GC usually lags behind. Members report an epoch two epochs later, restarted ones up to two
+/// later than that. Partitions that have moved follow some 20 minutes later, and an epoch takes 15 minutes at most.
+const LAG_USUAL: u64 = 8;
+
+/// The warning that tombstone GC has waited for unusually long. In a new cluster, each member has begun an epoch.
+pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
+    let sealed = state.partitions().map(|partition| state.sealed(partition).epoch.0).min()?;
+    let lag = state.epoch.0.saturating_sub(sealed);
+    if lag <= LAG_USUAL + state.members.len() as u64 {
+        return None;
+    }
+    let waits = seal_waits(handle, state);
+    (!waits.is_empty()).then(|| {
+        let waits = waits.join("; ");
+        let text = format!("tombstone GC is stuck, {lag} epochs behind, so deleted data stays on disk: {waits}");
+        Code::TombstoneGcStuck.warn(text, "mks node list")
+    })
+}
 
 /// Texts about what tombstone GC waits for. Empty if it has done all that it can.
 #[must_use]

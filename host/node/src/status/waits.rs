@@ -1,6 +1,7 @@
 //! What a change of the members waits for, and for whom.
 
 use crate::handle::Handle;
+use crate::warning::{Code, Warning};
 use mks_logic::cluster::{Change, Copies, Member, Standing, State};
 use mks_logic::id::{KeyspaceId, NodeId};
 use mks_logic::moves::{MoveError, Phase, Way};
@@ -10,9 +11,9 @@ use std::collections::BTreeMap;
 /// Partitions of this node that are named when they don't go on; the others seldom have another reason.
 const STUCK_SHOWN_MAX: usize = 3;
 
-/// Texts about changes in progress and what they wait for. Empty if the cluster is as requested.
+/// Changes in progress and what they wait for. Empty if the cluster is as requested.
 #[must_use]
-pub fn waits(handle: &Handle, state: &State) -> Vec<String> {
+pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     if state.ring.is_none() {
         return Vec::new();
     }
@@ -31,6 +32,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<String> {
         None => {}
     }
     waits.extend(state.wanted.iter().filter_map(|(id, wanted)| of_copies(state, *id, *wanted)));
+    let mut waits: Vec<_> = waits.into_iter().map(moving).collect();
     waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &away)));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
@@ -43,9 +45,13 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<String> {
             MoveError::Unreachable(node) if away(node) => format!(": {}", named(node, &away)),
             _ => String::new(),
         };
-        format!("partition {} {way} yet: {error}{dead}", one.partition.0)
+        Code::MoveFails.warn(format!("partition {} {way} yet: {error}{dead}", one.partition.0), "mks moves")
     }));
     waits
+}
+
+fn moving(text: String) -> Warning {
+    Code::Moving.warn(text, "mks moves --watch")
 }
 
 fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
@@ -103,7 +109,7 @@ pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
 }
 
 /// Why a member owns nothing, or is still there.
-fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<String> {
+fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
     let owned = |ring: &mks_logic::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
     let now = state.ring.as_ref().is_some_and(owned);
     let next = state.change.as_ref().is_some_and(|change| owned(&change.next));
@@ -112,19 +118,25 @@ fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId)
     }
     Some(match (member.standing, &state.change) {
         (Standing::Joining, _) => {
-            format!("{node} owns nothing until it is accepted: mks node accept {}", node.0)
+            let command = format!("mks node accept {}", node.0);
+            Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
         }
         (Standing::Up, Some(change)) if next => {
-            format!("{node} owns nothing yet: change {} brings its share", change.id)
+            moving(format!("{node} owns nothing yet: change {} brings its share", change.id))
         }
         (Standing::Up, _) if state.is_unsettled() => {
-            format!("{node} owns nothing yet: the next change brings its share")
+            moving(format!("{node} owns nothing yet: the next change brings its share"))
         }
-        (Standing::Up, _) => format!("{node} owns nothing: its weight is too small for a single partition"),
+        (Standing::Up, _) => Code::WeightTooSmall.warn(
+            format!("{node} owns nothing: its weight is too small for a single partition"),
+            format!("mks node weight {} 100", node.0),
+        ),
         (Standing::Leaving, _) => {
             let who = named(node, away);
-            format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds")
+            moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
         }
-        (Standing::Dead, _) => format!("{node} was declared dead, and is removed when the change has completed"),
+        (Standing::Dead, _) => {
+            moving(format!("{node} was declared dead, and is removed when the change has completed"))
+        }
     })
 }

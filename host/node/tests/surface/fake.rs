@@ -1,11 +1,13 @@
 //! A node whose pump is a map: everything of the surfaces is real, nothing behind them is.
 
+use super::figures::{Figures, OtherNodes};
 use anyhow::Result;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks::epoch_log::{EpochLog, LogStatus, ProposeError};
-use mks::handle::{Call, Handle, OperatorCall, PeerView, PumpView, RepairCall, ScrubCall, ScrubView};
+use mks::handle::{Call, Handle, OperatorCall, PeerView, PumpView, RepairCall, ScrubCall, ScrubView, Site};
+use mks::lifecycle::Opened;
 use mks::metrics::Metrics;
 use mks::net::Intake;
 use mks::pace::Scans;
@@ -20,9 +22,7 @@ use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionI
 use mks_logic::limits::Limits;
 use mks_logic::node::{DiskFault, FaultKind, ScrubFigures, SyncFigures};
 use mks_logic::page::{Listed, Listing};
-use mks_logic::port::{
-    self, Batch, Durability, ResolverHash, Role, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table, Visit,
-};
+use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::ring::{Candidate, Ring};
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;
@@ -70,13 +70,19 @@ pub(crate) struct FakeNode {
 /// One directory for all fake nodes, as each sandbox takes a moment to open.
 fn plugins() -> Arc<Plugins> {
     static PLUGINS: OnceLock<(tempfile::TempDir, Arc<Plugins>)> = OnceLock::new();
-    let open = || {
-        let home = tempfile::tempdir().unwrap();
-        let options = SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() };
-        let plugins = Plugins::open(home.path(), Sandbox::new(options).unwrap()).unwrap();
-        (home, Arc::new(plugins))
-    };
-    Arc::clone(&PLUGINS.get_or_init(open).1)
+    Arc::clone(&PLUGINS.get_or_init(own_plugins).1)
+}
+
+pub(crate) fn own_plugins() -> (tempfile::TempDir, Arc<Plugins>) {
+    let home = tempfile::tempdir().unwrap();
+    let options = SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() };
+    let plugins = Plugins::open(home.path(), Sandbox::new(options).unwrap()).unwrap();
+    (home, Arc::new(plugins))
+}
+
+/// The store of a node is open from now on, unless it has one.
+pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
+    handle.lifecycle.opened.get_or_init(|| Opened { store: Arc::new(Figures { free_bytes }), adapter: "fjall".into() });
 }
 
 impl FakeNode {
@@ -90,10 +96,16 @@ impl FakeNode {
         Self::with(state(), 1, true, configure).await
     }
 
+    /// A node whose store is not open yet.
+    pub(crate) async fn start_closed() -> Self {
+        Self::with(state(), 0, false, |_| ()).await
+    }
+
     /// A node that still reads its records.
     pub(crate) async fn start_opening() -> Self {
-        let node = Self::with(state(), 0, false, |_| ()).await;
-        node.handle.opening.note(7);
+        let node = Self::start_closed().await;
+        open_store(&node.handle, u64::MAX);
+        node.handle.lifecycle.digested.store(7, std::sync::atomic::Ordering::Relaxed);
         node
     }
 
@@ -135,8 +147,9 @@ impl FakeNode {
             epoch_log: log.clone(),
             state: shown,
             view: Arc::new(ArcSwap::from_pointee(view)),
-            store: Arc::new(Figures),
-            adapter: "fjall".into(),
+            site: Arc::new(Site { data_dir: "/my disk".into(), start_command: "start {node}".into() }),
+            reports: Arc::new(OtherNodes),
+            tracer: None,
             builtin: Arc::new(vec![
                 builtin("first-write-wins", 2, Role::Resolver),
                 builtin("keep-siblings", 3, Role::Resolver),
@@ -149,12 +162,13 @@ impl FakeNode {
             security: security(Settings::default()),
             calls,
             operators,
-            opening: Arc::default(),
+            lifecycle: Arc::default(),
         };
         configure(&mut handle);
         handle.security.follow(log.watch());
         if opened {
-            handle.opening.finish();
+            open_store(&handle, u64::MAX);
+            handle.lifecycle.run();
         }
         let pump = Arc::new(Mutex::new(Pump::default()));
         tokio::spawn(run(front_door, pump.clone()));
@@ -505,47 +519,5 @@ impl EpochLog for FakeLog {
     fn status(&self) -> LogStatus {
         let voters = vec![NodeId(1), NodeId(2), NodeId(3)];
         LogStatus { leader: *self.leader.lock().unwrap(), term: 5, applied: 17, voters, learners: Vec::new() }
-    }
-}
-
-/// A store that is asked for its figures only.
-struct Figures;
-
-impl port::Read for Figures {
-    fn get(&self, _: Table, _: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(None)
-    }
-
-    fn scan(&self, _: Table, _: &[u8], _: Option<&[u8]>, _: Visit<'_>) -> Result<(), StoreError> {
-        Ok(())
-    }
-}
-
-impl Store for Figures {
-    fn apply(&self, _: Batch, _: Durability) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    fn snapshot(&self) -> Box<dyn port::Read + Send + '_> {
-        Box::new(Self)
-    }
-
-    fn stats(&self) -> StoreStats {
-        let shadow = Some(ShadowStats {
-            engine: "rocksdb",
-            state: ShadowState::Failed,
-            reason: "it is damaged".into(),
-            ..ShadowStats::default()
-        });
-        StoreStats {
-            engine: "memory",
-            records_estimate: 12,
-            disk_bytes: 34,
-            free: port::FreeSpace::Enough,
-            batches: 5,
-            fsyncs: 6,
-            stall_us: 7,
-            shadow,
-        }
     }
 }

@@ -20,12 +20,16 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    fn text(&self) -> &str {
+    pub(crate) fn json(&self) -> serde_json::Value {
+        serde_json::from_slice(&self.body).unwrap()
+    }
+
+    pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap()
     }
 
     pub(crate) fn error(&self) -> (u16, String) {
-        let json: serde_json::Value = serde_json::from_slice(&self.body).unwrap();
+        let json = self.json();
         let error = &json["error"];
         assert_eq!(error["code"], self.status, "{json}");
         assert!(error["message"].as_str().is_some_and(|message| !message.is_empty()), "{json}");

@@ -3,7 +3,9 @@
 mod access;
 mod admin;
 mod causal;
+mod dashboard;
 mod fake;
+mod figures;
 mod hostile;
 mod http;
 mod kv;
@@ -11,3 +13,4 @@ mod lists;
 mod plugins;
 mod rights_table;
 mod session;
+mod warnings;

@@ -14,7 +14,7 @@ use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
 /// Who is served: Stranger, Reader, Writer, Operator, Admin. The stranger has no credential.
-const TABLE: [(&str, &str); 13] = [
+const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces"),
@@ -23,6 +23,11 @@ const TABLE: [(&str, &str); 13] = [
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
+    ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
+    ("-RWOA", "GET /v1/admin/status, GET /v1/admin/members, GET /v1/admin/ring, GET /v1/admin/keyspaces"),
+    ("---OA", "Admin/Diagnose, GET /v1/admin/diagnosis"),
+    ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts"),
+    ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
@@ -104,15 +109,19 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         guarded.user("operator", "operate").await,
         guarded.user("admin", "").await,
     ];
-    let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::http::routes().map(|(route, _)| route));
+    let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::http::routes());
+    let routes = routes.iter().map(|(route, _)| *route);
     let methods = methods.iter().map(String::as_str);
-    assert_eq!(METHODS.iter().map(|m| m.path).collect::<BTreeSet<_>>(), methods.clone().chain(routes).collect());
+    assert_eq!(
+        METHODS.iter().map(|m| m.path).collect::<BTreeSet<_>>(),
+        methods.clone().chain(routes.clone()).collect()
+    );
     for path in methods.chain(["/mks.v1.Kv/Unlisted", "/mks.v1.Peer/Control"]) {
         let served = row(&tokens, async |token| serves_grpc(node, token, path).await).await;
         assert_eq!(Some(&*served), expected(path.rsplit('.').next().unwrap()), "{path}");
     }
-    for route in routes.into_iter().chain(["/unlisted"]) {
-        let path = route.replace("{keyspace}", "default").replace("{key}", "k");
+    for route in routes.chain(["/unlisted"]) {
+        let path = route.replace("{keyspace}", "default").replace("{key}", "k").replace("{file}", "main.js");
         for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
             let name = format!("{} {}", verb.replace("HEAD", "GET"), path.trim_start_matches("/v1/keyspaces/default"));
             let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);

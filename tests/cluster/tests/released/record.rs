@@ -10,8 +10,8 @@ use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
-    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, ForwardedReply, ForwardedRequest, Frame,
-    PeerMessage,
+    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, ForwardedReply,
+    ForwardedRequest, Frame, NodeReport, PeerMessage,
 };
 use mks_store::Options;
 use mks_tests_cluster::{Cluster, NodeSetup, mks_at, mks_json};
@@ -144,6 +144,10 @@ impl Peer for Recorder {
 
     async fn component(&self, request: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
         self.node.clone().component(request).await
+    }
+
+    async fn report(&self, request: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
+        self.node.clone().report(request).await
     }
 }
 

@@ -19,7 +19,7 @@ impl AdminService {
             change: state.change.as_ref().map(|change| table_change(change, view.change)),
             moves: view.moves.iter().map(partition_move).collect(),
             leaving: leaving.map(|(node, _)| node.0).collect(),
-            waits: status::waits(&self.handle, &state),
+            waits: status::waits(&self.handle, &state).into_iter().map(|wait| wait.text).collect(),
             keyspaces: state.recopied().map(|(keyspace, _)| keyspace.name.clone()).collect(),
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::fault::Fault;
 use crate::security::{Action, Caller};
+use crate::warning::Code;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::Right;
 use mks_proto::v1::{KeyspaceDefinition, Plugin, StatusResponse};
@@ -38,8 +39,10 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
         return status;
     }
     let StatusResponse { node, cluster, epoch, version, ready, not_ready, .. } = status;
-    let warnings = vec!["warnings and figures are hidden: your user lacks the right `observe`".to_owned()];
-    StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, ..StatusResponse::default() }
+    let hidden =
+        Code::Hidden.warn("warnings and figures are hidden: your user lacks the right `observe`", "mks whoami");
+    let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
+    StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
 /// The samples of a shadow have keys and values, so they need the right `read`.

@@ -1,10 +1,12 @@
-//! What is known on this node of a plugin that shadows others.
+//! Samples of conflicts: the latest ones of this node, and those that a shadow decides differently.
 
 use crate::plugins::Shadows;
+use crate::security::Caller;
 use mks_logic::cluster::State;
+use mks_logic::cluster::access::Right;
 use mks_logic::port::ResolverHash;
 use mks_logic::shadow::{Page, Sample, SampleValue, SampleVersion};
-use mks_proto::v1::{PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
+use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
 /// The keyspaces that a plugin shadows, and where it differs.
 pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
@@ -27,6 +29,21 @@ pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> V
         })
     };
     settings.filter_map(of).collect()
+}
+
+/// Conflicts have keys and values, so they need the right `read`.
+pub(super) fn conflicts(shadows: &Shadows, caller: &Caller) -> ListConflictsResponse {
+    let state = caller.state();
+    let permit = caller.permit(&state);
+    let conflict = |(resolver, found): (ResolverHash, Sample)| {
+        let keyspace = state.keyspaces.get(&found.key.keyspace)?;
+        let ShadowSample { at_ms, partition_key, sort_key, versions, versions_all, value, .. } = sample(found);
+        (keyspace.resolver_hash == resolver && permit.shows(Right::Read, &keyspace.name)).then(|| {
+            let (keyspace, resolver) = (keyspace.name.clone(), keyspace.resolver.clone());
+            Conflict { keyspace, resolver, at_ms, partition_key, sort_key, versions, versions_all, value }
+        })
+    };
+    ListConflictsResponse { conflicts: shadows.conflicts.latest().into_iter().filter_map(conflict).collect() }
 }
 
 fn sample(sample: Sample) -> ShadowSample {

@@ -1,0 +1,204 @@
+//! `keyspace`: create, list and alter keyspaces.
+
+use crate::failure::Failure;
+use crate::keyspace_drop::{DropArgs, drop_keyspace};
+use crate::moves::{self, Until};
+use crate::node::{PlanArgs, plan_json, plan_text};
+use crate::output::{Output, table};
+use crate::signature::signed;
+use crate::units;
+use clap::{Args, Subcommand};
+use mks_client::{Channel, Client, Durability, Retry, durability};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{
+    self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest,
+};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+type Admin = AdminClient<Channel>;
+
+/// `mks keyspace`
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum KeyspaceCommand {
+    /// Create a keyspace
+    Create {
+        /// Name of the keyspace
+        name: String,
+        /// Number of owners of each key (N) [default: 3, or less if the cluster's ring has fewer owners]
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+        n: Option<u32>,
+        #[command(flatten)]
+        definition: DefinitionArgs,
+    },
+    /// Show all keyspaces
+    List,
+    /// Change a keyspace; options that you leave out keep their value
+    Alter {
+        /// Name of the keyspace
+        name: String,
+        /// New number of owners of each key (N). Data moves while the cluster serves; `mks moves` shows how far it is.
+        /// R and W become majorities of N, unless you set them too
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+        n: Option<u32>,
+        #[command(flatten)]
+        definition: DefinitionArgs,
+        #[command(flatten)]
+        how: PlanArgs,
+    },
+    /// Delete a keyspace with all its data
+    Drop(DropArgs),
+}
+
+/// What can be chosen at creation and changed later.
+#[derive(Clone, Debug, Args)]
+pub(super) struct DefinitionArgs {
+    /// Owners that must answer a read (R) [default of a new keyspace: a majority]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    r: Option<u32>,
+    /// Owners that must store a write (W) [default of a new keyspace: a majority]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    w: Option<u32>,
+    /// What an acknowledged write survives [default of a new keyspace: sync]
+    #[arg(long, value_enum)]
+    durability: Option<Durability>,
+    /// Lifetime of values whose write sets none: 30s, 7d, or `never`
+    #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
+    ttl: Option<Duration>,
+    /// Resolver of conflicts [default of a new keyspace: lww, last write wins]
+    #[arg(long, value_name = "NAME")]
+    resolver: Option<String>,
+    /// Data type, instead of a resolver: clients change values by operations that merge without conflicts. One of
+    /// g-counter, pn-counter, or-set, lww-map, max, hyperloglog, or NAME@VERSION of a plugin. Later, only its version
+    /// can change
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["resolver", "ttl"])]
+    datatype: Option<String>,
+}
+
+impl DefinitionArgs {
+    fn definition(&self, name: &str, n: Option<u32>) -> KeyspaceDefinition {
+        KeyspaceDefinition {
+            name: name.to_owned(),
+            n,
+            causal: None,
+            r: self.r,
+            w: self.w,
+            durability: durability(self.durability).into(),
+            ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            resolver: self.resolver.clone(),
+            data_type: self.datatype.clone(),
+        }
+    }
+}
+
+pub(super) async fn keyspace(client: &Client, command: &KeyspaceCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        KeyspaceCommand::Create { name, n, definition } => {
+            let ask = |mut admin: Admin| {
+                let request = signed(CreateKeyspaceRequest { keyspace: Some(definition.definition(name, *n)) });
+                async move { admin.create_keyspace(request).await }
+            };
+            let made = client.admin(Retry::Write, ask).await?;
+            output.result(&keyspace_json(&made), |_| keyspaces_text(std::slice::from_ref(&made)))
+        }
+        KeyspaceCommand::Alter { name, n, definition, how } => {
+            alter(client, definition.definition(name, *n), *how, output).await
+        }
+        KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
+        KeyspaceCommand::List => {
+            let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+            let all = client.admin(Retry::Read, ask).await?.keyspaces;
+            let json: Vec<_> = all.iter().map(keyspace_json).collect();
+            output.result(&json, |_| keyspaces_text(&all))
+        }
+    }
+}
+
+async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, output: &Output) -> Result<(), Failure> {
+    let name = definition.name.clone();
+    let request = AlterKeyspaceRequest { keyspace: Some(definition), planned_in: how.planned_in };
+    if how.plan {
+        let ask = |mut admin: Admin| {
+            let request = request.clone();
+            async move { admin.plan_keyspace(request).await }
+        };
+        let response = client.admin(Retry::Read, ask).await?;
+        let plan = response.plan.clone().unwrap_or_default();
+        let text = |_: &Value| {
+            let keyspace = keyspaces_text(std::slice::from_ref(&response));
+            format!("{keyspace}\n{}", plan_text(&plan, &how.end(plan.epoch)))
+        };
+        return output.result(&keyspace_json(&response), text);
+    }
+    let ask = |mut admin: Admin| {
+        let request = signed(request.clone());
+        async move { admin.alter_keyspace(request).await }
+    };
+    let mut altered = client.admin(Retry::Write, ask).await?;
+    if how.wait {
+        let until = Until { epoch: altered.epoch, keyspaces: vec![name.clone()], ..Until::default() };
+        moves::wait(client, &until, output).await?;
+        let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+        let all = client.admin(Retry::Read, ask).await?.keyspaces;
+        let is_it = |one: &KeyspaceResponse| one.keyspace.as_ref().is_some_and(|keyspace| keyspace.name == name);
+        altered = all.into_iter().find(is_it).unwrap_or(altered);
+    }
+    output.result(&keyspace_json(&altered), |_| keyspaces_text(std::slice::from_ref(&altered)))
+}
+
+fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
+    match definition.durability() {
+        v1::Durability::Unspecified => "",
+        v1::Durability::Os => "os",
+        v1::Durability::Sync => "sync",
+    }
+}
+
+fn keyspace_json(response: &KeyspaceResponse) -> Value {
+    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan } = response;
+    let definition = keyspace.clone().unwrap_or_default();
+    json!({
+        "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
+        "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
+        "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal, "resolver_hash": resolver_hash, "epoch": epoch,
+        "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
+        "plan": plan.as_ref().map(plan_json),
+    })
+}
+
+fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
+    let mut rows =
+        table(&["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"]);
+    for KeyspaceResponse { id, keyspace, resolver_hash, next, .. } in keyspaces {
+        let definition = keyspace.clone().unwrap_or_default();
+        let number = |now: Option<u32>, next: Option<u32>| match (now, next.filter(|next| now != Some(*next))) {
+            (Some(now), Some(next)) => format!("{now}, will be {next}"),
+            (now, _) => now.map_or_else(String::new, |now| now.to_string()),
+        };
+        rows.add_row([
+            definition.name.clone(),
+            id.to_string(),
+            number(definition.n, next.map(|next| next.n)),
+            number(definition.r, next.map(|next| next.r)),
+            number(definition.w, next.map(|next| next.w)),
+            durability_name(&definition).to_owned(),
+            definition.ttl_ms.filter(|ttl| *ttl != 0).map_or_else(|| "never".to_owned(), units::span),
+            definition.data_type.clone().or(definition.resolver.clone()).unwrap_or_default(),
+            if definition.causal() { "yes" } else { "no" }.to_owned(),
+            resolver_hash.chars().take(12).collect(),
+        ]);
+    }
+    rows.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_definition_leaves_out_what_was_not_said() {
+        let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, resolver: None, datatype: None };
+        let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };
+        assert_eq!(args.definition("a", None), expected);
+    }
+}

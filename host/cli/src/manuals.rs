@@ -1,0 +1,19 @@
+//! `completions` and `man`: both are made from the definition of the command line.
+
+use crate::failure::Failure;
+use crate::output::Output;
+use anyhow::Context as _;
+use clap::Command;
+use clap_complete::Shell;
+use std::path::Path;
+
+pub(super) fn completions(mut command: Command, shell: Shell, output: &Output) -> Result<(), Failure> {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut command, "mks", &mut script);
+    output.raw(&script)
+}
+
+pub(super) fn man_pages(command: Command, directory: &Path) -> Result<(), Failure> {
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
+    Ok(written.with_context(|| format!("can't write the man pages to {}", directory.display()))?)
+}

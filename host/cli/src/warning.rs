@@ -1,0 +1,22 @@
+//! A warning of a node, as text and as JSON.
+
+use mks::warning::{Warning, severity_word};
+use serde_json::{Value, json};
+
+pub(crate) fn json(warning: &Warning) -> Value {
+    let Warning { code, text, command, machine, steps, .. } = warning;
+    json!({
+        "code": code, "severity": severity_word(warning.severity()), "text": text, "command": command,
+        "machine": (*machine != 0).then_some(machine), "steps": steps,
+    })
+}
+
+/// Some lines. `source` stands before the text.
+pub(crate) fn text(warning: &Warning, source: &str) -> String {
+    let Warning { code, text, command, machine, steps, .. } = warning;
+    let severity = severity_word(warning.severity()).to_uppercase();
+    let text = text.strip_prefix(&format!("{code}: ")).unwrap_or(text);
+    let place = if *machine == 0 { String::new() } else { format!(" on the machine of n{machine}") };
+    let steps: String = steps.iter().flat_map(|step| ["  ", step, "\n"]).collect();
+    format!("{severity}: {source}{text} [{code}]\n  run{place}: {command}\n{steps}")
+}

@@ -1,0 +1,146 @@
+//! Distributed tracing with OpenTelemetry. A request is traced if its client sends a sampled `traceparent`.
+//!
+//! A node without an endpoint has no [`Tracer`], and reads no such header.
+
+mod steps;
+
+pub(crate) use steps::Steps;
+
+use mks_logic::id::NodeId;
+use opentelemetry::propagation::TextMapPropagator as _;
+use opentelemetry::trace::{
+    Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt as _, TracerProvider as _,
+};
+use opentelemetry::{Context, KeyValue};
+use opentelemetry_otlp::WithExportConfig as _;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The header of W3C Trace Context.
+pub(crate) const TRACEPARENT: &str = "traceparent";
+/// How long a stopping node waits for the collector to take its last spans.
+const LAST_SPANS: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    static CURRENT: Parent;
+}
+
+/// The span under which further work belongs.
+#[derive(Clone, Debug)]
+pub struct Parent(Arc<SpanContext>);
+
+impl Parent {
+    /// `None`: the header is malformed, or its trace is not sampled.
+    #[must_use]
+    pub fn parse(traceparent: &str) -> Option<Self> {
+        let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
+        let span = TraceContextPropagator::new().extract(&headers).span().span_context().clone();
+        (span.is_valid() && span.is_sampled()).then(|| Self(Arc::new(span)))
+    }
+
+    /// The header that names this span.
+    pub(crate) fn header(&self) -> String {
+        let mut headers = HashMap::new();
+        TraceContextPropagator::new().inject_context(&self.context(), &mut headers);
+        headers.remove(TRACEPARENT).unwrap_or_default()
+    }
+
+    /// Runs `work` so that [`Self::current`] returns this span.
+    pub(crate) fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, work)
+    }
+
+    pub(crate) fn current() -> Option<Self> {
+        CURRENT.try_with(Self::clone).ok()
+    }
+
+    fn context(&self) -> Context {
+        Context::new().with_remote_span_context(SpanContext::clone(&self.0))
+    }
+}
+
+/// A span that ends when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Span(Box<opentelemetry_sdk::trace::Span>);
+
+impl Span {
+    pub(crate) fn as_parent(&self) -> Parent {
+        Parent(Arc::new(self.0.span_context().clone()))
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.0.set_status(Status::error(reason));
+    }
+}
+
+/// Starts spans. A thread of its own exports them in batches, and drops them if the collector is too slow.
+#[derive(Clone, Debug)]
+pub struct Tracer(Arc<(SdkTracer, SdkTracerProvider)>);
+
+impl Tracer {
+    /// Connects to the collector (OTLP over gRPC) when the first spans are due.
+    ///
+    /// # Errors
+    /// When the endpoint is no URL.
+    pub fn new(endpoint: &str, node: NodeId) -> anyhow::Result<Self> {
+        let exporter = opentelemetry_otlp::SpanExporter::builder().with_tonic().with_endpoint(endpoint).build()?;
+        let resource = Resource::builder().with_service_name("mks").with_attributes([
+            KeyValue::new("service.instance.id", node.to_string()),
+            KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
+        ]);
+        let provider =
+            SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(Logged(exporter)).build();
+        Ok(Self(Arc::new((provider.tracer("mks"), provider))))
+    }
+
+    /// The span of a client's request, if the client asks for one.
+    pub(crate) fn request(&self, name: impl FnOnce() -> String, traceparent: Option<&[u8]>) -> Option<Span> {
+        let parent = Parent::parse(std::str::from_utf8(traceparent?).ok()?)?;
+        Some(self.start(name(), SpanKind::Server, &parent))
+    }
+
+    fn start(&self, name: String, kind: SpanKind, parent: &Parent) -> Span {
+        Span(Box::new(SpanBuilder::from_name(name).with_kind(kind).start_with_context(&self.0.0, &parent.context())))
+    }
+
+    /// Exports the last spans.
+    pub(crate) async fn close(self) {
+        // The export needs the runtime, so this must not block it. `Logged` reports a failure.
+        drop(tokio::task::spawn_blocking(move || self.0.1.shutdown_with_timeout(LAST_SPANS)).await);
+    }
+}
+
+/// An exporter whose failures reach the node's log.
+#[derive(Debug)]
+struct Logged(opentelemetry_otlp::SpanExporter);
+
+impl SpanExporter for Logged {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let exported = self.0.export(batch).await;
+        exported.inspect_err(|error| tracing::warn!(%error, "dropped spans of traces; check traces.endpoint"))
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sampled_and_well_formed_header_starts_a_trace() {
+        let sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        assert_eq!(Parent::parse(sampled).unwrap().header(), sampled);
+        let zeros = "00-00000000000000000000000000000000-b7ad6b7169203331-01";
+        for header in [&sampled.replace("-01", "-00"), &sampled[..40], zeros, "", "ü-ü-ü-ü"] {
+            assert!(Parent::parse(header).is_none(), "{header}");
+        }
+    }
+}

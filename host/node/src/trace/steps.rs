@@ -1,0 +1,148 @@
+//! Follows traced requests through the logic, which knows nothing of traces.
+//!
+//! The effects of a step belong to the span of its input. Tags and job ids connect an effect with the later input
+//! that answers it.
+
+use super::{Parent, Span, Tracer};
+use mks_logic::event::{Effect, Input, JobId, Ticket};
+use mks_logic::id::NodeId;
+use mks_logic::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use opentelemetry::trace::SpanKind;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Beyond this number of open spans, further work is not traced.
+const OPEN_MAX: usize = 4_096;
+/// A span without an answer ends after this time.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What an open span waits for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Work {
+    Request(Ticket),
+    Sent(Tag, NodeId),
+    Received(Tag, NodeId),
+    Job(JobId),
+}
+
+#[derive(Debug)]
+struct Open {
+    span: Span,
+    parent: Parent,
+    since: Instant,
+}
+
+/// The open spans of the pump.
+#[derive(Debug)]
+pub(crate) struct Steps {
+    tracer: Tracer,
+    open: BTreeMap<Work, Open>,
+    /// The span of the present step.
+    cause: Option<Parent>,
+}
+
+impl Steps {
+    pub(crate) const fn new(tracer: Tracer) -> Self {
+        Self { tracer, open: BTreeMap::new(), cause: None }
+    }
+
+    /// The logic is about to take this input. `parent` is the trace context that came with it.
+    pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
+        self.cause = match input {
+            Input::Client { ticket, .. } => {
+                self.start(Work::Request(*ticket), parent, SpanKind::Internal, || "coordinate".to_owned())
+            }
+            Input::Peer { from, message, .. } if message.is_answer() => {
+                self.end(Work::Sent(message.tag(), *from), failure(message))
+            }
+            Input::Peer { from, message, .. } => {
+                let name = || format!("serve {}", verb(message).unwrap_or_default());
+                self.start(Work::Received(message.tag(), *from), parent, SpanKind::Server, name)
+            }
+            Input::Written { job, outcome } => self.end(Work::Job(*job), write_failure(outcome)),
+            Input::Found { job, .. } | Input::Listed { job, .. } => self.end(Work::Job(*job), None),
+            _ => None,
+        };
+    }
+
+    /// The step has this effect. Returns the trace context that its message must carry.
+    pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
+        let (job, name) = match effect {
+            Effect::Send { to, message } if message.is_answer() => {
+                self.end(Work::Received(message.tag(), *to), failure(message));
+                return None;
+            }
+            Effect::Send { to, message } => {
+                let (verb, tag) = (verb(message)?, message.tag());
+                // A hedged read starts at a tick, beside other messages of its operation.
+                let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
+                let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
+                return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
+            }
+            Effect::Reply { ticket, reply } => {
+                self.end(Work::Request(*ticket), reply.as_ref().err().map(ToString::to_string));
+                return None;
+            }
+            Effect::Write(write) => (write.job, "commit"),
+            Effect::Read(read) => (read.job, "read store"),
+            Effect::List(list) => (list.job, "read store"),
+            _ => return None,
+        };
+        self.start(Work::Job(job), self.cause.clone(), SpanKind::Internal, || name.to_owned());
+        None
+    }
+
+    /// Ends the spans whose answers were lost.
+    pub(crate) fn expire(&mut self) {
+        for (_, mut open) in self.open.extract_if(.., |_, open| open.since.elapsed() > OPEN_TIME_MAX) {
+            open.span.fail("no answer".to_owned());
+        }
+    }
+
+    fn start(
+        &mut self,
+        work: Work,
+        parent: Option<Parent>,
+        kind: SpanKind,
+        name: impl FnOnce() -> String,
+    ) -> Option<Parent> {
+        let parent = parent.filter(|_| self.open.len() < OPEN_MAX)?;
+        let span = self.tracer.start(name(), kind, &parent);
+        let child = span.as_parent();
+        self.open.insert(work, Open { span, parent, since: Instant::now() });
+        Some(child)
+    }
+
+    /// Returns the parent of the span, whose work continues.
+    fn end(&mut self, work: Work, failure: Option<String>) -> Option<Parent> {
+        let Open { mut span, parent, .. } = self.open.remove(&work)?;
+        failure.into_iter().for_each(|reason| span.fail(reason));
+        Some(parent)
+    }
+}
+
+/// The name of a message that a client's request can cause.
+const fn verb(message: &Message) -> Option<&'static str> {
+    match message {
+        Message::Write { .. } => Some("write"),
+        Message::Read { .. } => Some("read"),
+        Message::List { .. } => Some("list"),
+        Message::Keep { .. } => Some("hint"),
+        Message::Recall { .. } => Some("recall"),
+        Message::Forward { .. } => Some("forward"),
+        _ => None,
+    }
+}
+
+fn failure(answer: &Message) -> Option<String> {
+    match answer {
+        Message::Written { outcome, .. } => write_failure(outcome),
+        Message::Found { outcome: ReadOutcome::Refused(refused), .. } => Some(refused.to_string()),
+        Message::Forwarded { reply: Err(error), .. } => Some(error.to_string()),
+        _ => None,
+    }
+}
+
+fn write_failure(outcome: &WriteOutcome) -> Option<String> {
+    if let WriteOutcome::Refused(refused) = outcome { Some(refused.to_string()) } else { None }
+}

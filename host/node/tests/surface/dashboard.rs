@@ -1,0 +1,73 @@
+//! What the dashboard gets from a node. `tests/cluster` opens it in a browser.
+
+use super::access::Guarded;
+use super::fake::FakeNode;
+use super::http::{ask, ask_with};
+use mks_logic::cluster::Shadow;
+use mks_logic::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
+use mks_logic::shadow::Trial;
+use serde_json::json;
+
+#[tokio::test]
+async fn every_file_of_the_dashboard_is_served_under_a_strict_policy() {
+    let node = FakeNode::start().await;
+    assert_eq!(ask(&node, "GET", "/ui").await.headers["location"], "ui/");
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap().flatten() {
+        let name = file.file_name().into_string().unwrap();
+        let page = ask(&node, "GET", &format!("/ui/{name}")).await;
+        if ["types.d.ts", "tsconfig.json"].contains(&&*name) {
+            assert_eq!(page.status, 404);
+            continue;
+        }
+        assert_eq!(page.body, std::fs::read(file.path()).unwrap(), "{name}");
+        assert!(page.headers["content-security-policy"].starts_with("default-src 'none'; script-src 'self';"));
+    }
+}
+
+#[tokio::test]
+async fn the_owners_of_a_key_are_found_by_any_bytes() {
+    let node = FakeNode::start().await;
+    let place = ask(&node, "GET", "/v1/admin/ring?keyspace=single&key=%ff%00").await.json();
+    assert_eq!(place["ranges"][0]["owners"].as_array().unwrap().len(), 1, "{place}");
+    let unknown = ask(&node, "GET", "/v1/admin/ring?keyspace=none&key=k").await;
+    assert_eq!(unknown.error(), (404, "UNKNOWN_KEYSPACE".into()));
+}
+
+#[tokio::test]
+async fn a_login_is_refused_from_other_sites_and_never_quoted() {
+    let node = Guarded::start().await.node;
+    let foreign = ask_with(&node, "POST", "/v1/login", "origin: http://other\r\n", b"{}").await;
+    assert_eq!(foreign.error(), (403, "CROSS_SITE".into()));
+    let malformed = ask_with(&node, "POST", "/v1/login", "", br#"{"user": "ann", "password": 271828}"#).await;
+    assert!(malformed.status == 400 && !malformed.text().contains("271828"), "{}", malformed.text());
+    let script = ask_with(&node, "GET", "/v1/admin/status", "x-requested-with: dashboard\r\n", b"").await;
+    assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
+}
+
+/// A resolver has merged two versions of a key in the keyspace `single`.
+fn merged(key: &'static str) -> Trial {
+    let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
+    let mut versions = Columns::default();
+    for n in 1..=2 {
+        versions.row(Dot { node: NodeId(n), incarnation: Incarnation(1), counter: 1 }, n, 1, false, n);
+    }
+    versions.close();
+    let siblings = Siblings { key: key.into(), versions, values: vec!["a".into(), "b".into()] };
+    let settings = [(keyspace, Shadow { active, candidate: active, runs: true })].into();
+    let key = Key { keyspace, partition_key: key.into(), sort_key: "".into() };
+    Trial::by_value(&settings, active, &key, &siblings, &Merged::Value("ab".into())).unwrap()
+}
+
+#[tokio::test]
+async fn a_conflict_is_shown_only_to_users_who_may_read_its_keyspace() {
+    let guarded = Guarded::start().await;
+    guarded.node.handle.plugins.shadows().offer(vec![merged("k")]);
+    let seen_by = async |user, grants| {
+        let header = format!("authorization: Bearer {}\r\n", guarded.user(user, grants).await);
+        ask_with(&guarded.node, "GET", "/v1/admin/conflicts", &header, b"").await.json()["conflicts"].clone()
+    };
+    assert_eq!(seen_by("observer", "observe read:default").await, json!([]));
+    let conflict = &seen_by("reader", "observe read:single").await[0];
+    assert_eq!((&conflict["partition_key"], &conflict["value"]["head"]), (&json!("aw=="), &json!("YWI=")));
+}

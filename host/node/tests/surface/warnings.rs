@@ -1,0 +1,194 @@
+//! Each kind of warning is triggered, and shows with the same code in all places.
+
+use super::access::Guarded;
+use super::fake::{FakeNode, open_store, own_plugins, security};
+use super::figures::RESERVE_BYTES;
+use super::http::{ask, ask_with};
+use mks::handle::PumpView;
+use mks::security::settings::{Audit, Demand, Policy, Settings, Tls};
+use mks::warning::Code;
+use mks_logic::cluster::{Member, Plugin, Quarantine, Standing};
+use mks_logic::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::moves::{MoveError, Moving, Phase, Way};
+use mks_logic::port::{ResolverHash, Role};
+use mks_proto::v1::{DiagnoseRequest, StatusRequest};
+use mks_tests_cluster::{Output, metric, mks_at};
+use mks_tls::{Authority, Identity, Name, Port, Validity};
+use serde_json::Value;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+async fn mks(node: &FakeNode, arguments: &'static [&'static str]) -> Output {
+    let address = node.grpc.to_string();
+    tokio::task::spawn_blocking(move || mks_at(&address, arguments)).await.unwrap()
+}
+
+fn has(warnings: &Value, code: Code) -> bool {
+    warnings.as_array().unwrap().iter().any(|warning| warning["code"] == code.word() && warning["command"] != "")
+}
+
+/// The codes that were seen everywhere.
+#[derive(Default)]
+struct Seen(Vec<Code>);
+
+impl Seen {
+    async fn everywhere(&mut self, node: &FakeNode, codes: &[Code]) {
+        let admin = node.admin().await.status(StatusRequest {}).await.unwrap().into_inner().warning_details;
+        let command: Value = serde_json::from_slice(&mks(node, &["--json", "status"]).await.stdout).unwrap();
+        let dashboard = ask(node, "GET", "/v1/admin/diagnosis").await.json();
+        let dashboard = dashboard["findings"].as_array().unwrap().iter().map(|one| one["warning"].clone()).collect();
+        let metrics = ask(node, "GET", "/metrics").await;
+        for &code in codes {
+            assert!(admin.iter().any(|warning| warning.code == code.word()), "{code:?}: {admin:#?}");
+            assert!(has(&command["warning_details"], code) && has(&dashboard, code), "{code:?}: {command} {dashboard}");
+            assert!(metric(metrics.text(), "mks_warnings", &[&format!("code={:?}", code.word())]) >= 1.0, "{code:?}");
+            self.0.push(code);
+        }
+    }
+}
+
+fn edit_view(node: &FakeNode, edit: impl FnOnce(&mut PumpView)) {
+    let mut view = PumpView::clone(&node.handle.view.load());
+    edit(&mut view);
+    node.handle.view.store(Arc::new(view));
+}
+
+async fn from_start_to_stop(seen: &mut Seen) {
+    let node = FakeNode::start_closed().await;
+    seen.everywhere(&node, &[Code::StoreOpening]).await;
+    open_store(&node.handle, u64::MAX);
+    seen.everywhere(&node, &[Code::DigestsLoading]).await;
+    node.handle.lifecycle.run();
+    seen.everywhere(&node, &[Code::NotAdmitted]).await;
+    edit_view(&node, |view| (view.incarnation, view.hears_clocks) = (Incarnation(1), false));
+    seen.everywhere(&node, &[Code::ClockUnchecked]).await;
+    edit_view(&node, |view| (view.hears_clocks, view.clock_off_ms) = (true, Some(900)));
+    seen.everywhere(&node, &[Code::ClockWrong]).await;
+    node.log.edit(|state| state.ring = None);
+    seen.everywhere(&node, &[Code::Forming]).await;
+    node.log.edit(|state| state.cluster = 0);
+    seen.everywhere(&node, &[Code::NoCluster]).await;
+    node.handle.lifecycle.drain();
+    seen.everywhere(&node, &[Code::Stopping]).await;
+}
+
+async fn of_the_cluster(seen: &mut Seen) {
+    let node = FakeNode::start().await;
+    *node.log.leader.lock().unwrap() = None;
+    let (partition, error) = (PartitionId(1), Some(MoveError::Unreachable(NodeId(3))));
+    let (way, phase) = (Way::In, Phase::Waiting);
+    edit_view(&node, |view| {
+        (view.peers[0].linked, view.ahead_ms) = (false, 120_000);
+        view.moves = vec![Moving { partition, way, phase, compared: 0, needed: 2, records: 0, bytes: 0, error }];
+    });
+    node.log.edit(|state| {
+        let member = state.members[&NodeId(3)].clone();
+        state.members.insert(NodeId(4), Member { standing: Standing::Joining, ..member.clone() });
+        state.members.insert(NodeId(5), Member { weight: 1, ..member });
+    });
+    let codes = [Code::NoLeader, Code::NodeDown, Code::NodeNotConnected, Code::ClockOffset, Code::TimestampsAhead];
+    seen.everywhere(&node, &codes).await;
+    seen.everywhere(&node, &[Code::NodeNotAccepted, Code::WeightTooSmall, Code::MoveFails]).await;
+    assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "a new cluster has had no time for it");
+    node.log.edit(|state| (state.asked, state.epoch) = (1, Epoch(50)));
+    seen.everywhere(&node, &[Code::Moving, Code::TombstoneGcStuck]).await;
+}
+
+async fn of_disks_and_plugins(seen: &mut Seen) {
+    let node = FakeNode::start_with(|handle| open_store(handle, 2 * RESERVE_BYTES - 1)).await;
+    edit_view(&node, |view| view.scrub.figures.damaged = 1);
+    seen.everywhere(&node, &[Code::DiskLow, Code::DiskCorrupt, Code::ShadowEngine]).await;
+    assert!(mks(&node, &["status"]).await.text().contains("run on the machine of n1: df -h '/my disk'\n"));
+
+    let (_home, plugins) = own_plugins();
+    let node = FakeNode::start_with(|handle| {
+        open_store(handle, RESERVE_BYTES - 1);
+        handle.plugins = Arc::clone(&plugins);
+    })
+    .await;
+    let old_javascript = b"/rquickjs-core-0.13.0";
+    plugins.components().write(old_javascript).unwrap();
+    let (name, version, holders) = ("rule".into(), "1.0.0".into(), [].into());
+    let plugin = Plugin { name, version, bytes: 21, role: Role::Resolver, holders, armed: None, quarantine: None };
+    let quarantine = Some(Quarantine { node: NodeId(2), reason: "it trapped".into(), since: Epoch(3) });
+    node.log.edit(|state| {
+        state.plugins.insert(ResolverHash(blake3::hash(old_javascript).into()), plugin.clone());
+        state.plugins.insert(ResolverHash([9; 32]), Plugin { quarantine, ..plugin });
+    });
+    plugins.load(&node.handle.state.load());
+    let key = Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: "".into() };
+    edit_view(&node, |view| (view.sync.drifting, view.disputed) = (1, vec![key]));
+    let codes =
+        [Code::PluginQuarantined, Code::PluginMissing, Code::PluginRounds, Code::PluginDrift, Code::KeyDisputed];
+    seen.everywhere(&node, &codes).await;
+    seen.everywhere(&node, &[Code::DiskFull]).await;
+}
+
+/// The files of a node whose certificate lasts a day.
+fn certificates(home: &Path) -> Tls {
+    let file = |name: &str, text: &str| {
+        let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(home.join(name)).unwrap();
+        file.write_all(text.as_bytes()).unwrap();
+        home.join(name)
+    };
+    let day = Validity::lasting(Duration::from_secs(86_400));
+    let ca = Authority::create(day).unwrap();
+    let ca = Identity { cert: file("ca.crt", &ca.cert), key: file("ca.key", &ca.key) };
+    let node = Authority::open(&ca).unwrap().issue(&Name::Node(1), &["127.0.0.1".into()], day).unwrap();
+    let (cert, key) = (Some(file("tls.crt", &node.cert)), Some(file("tls.key", &node.key)));
+    Tls { cert, key, ca: Some(ca.cert), clients: Some(Demand::Accept), peers: None }
+}
+
+async fn of_security(seen: &mut Seen) {
+    let home = tempfile::tempdir().unwrap();
+    let (tls, blocked) = (certificates(home.path()), home.path().join("blocked"));
+    let key = mks_tls::read_certificates(tls.cert.as_ref().unwrap()).unwrap()[0].key;
+    let audit = Audit { to: Some("/dev/full".into()), data: vec!["*".into()], ..Audit::default() };
+    let policy = Policy { blocked_file: Some(blocked.clone()), ..Policy::default() };
+    let settings = Settings { tls, policy, audit, exposed: vec![Port::Client], data_dir: home.path().into() };
+    let node = FakeNode::start_with(|handle| handle.security = security(settings)).await;
+    std::fs::write(blocked, [0]).unwrap();
+    node.log.edit(|state| _ = state.access.revoked.insert(key.0));
+    tokio::spawn(Arc::clone(&node.handle.security).watch_files());
+    ask(&node, "GET", "/get?key=k").await;
+    let is_there = |code: Code| mks::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
+    super::fake::until("the threads have seen it", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
+        .await;
+    seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid]).await;
+    seen.everywhere(&node, &[Code::FileNotLoaded, Code::PlainConnections, Code::AuditLinesLost]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics_and_the_dashboard() {
+    // These two are about one answer, not about the node. The other tests here trigger them.
+    let mut seen = Seen(vec![Code::NoReport, Code::Hidden]);
+    from_start_to_stop(&mut seen).await;
+    of_the_cluster(&mut seen).await;
+    of_disks_and_plugins(&mut seen).await;
+    of_security(&mut seen).await;
+    assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);
+}
+
+#[tokio::test]
+async fn a_diagnosis_has_the_warnings_of_other_nodes_and_names_those_that_did_not_answer() {
+    let node = FakeNode::start().await;
+    edit_view(&node, |view| view.peers[1].alive = true);
+    let diagnosis = node.admin().await.diagnose(DiagnoseRequest {}).await.unwrap().into_inner();
+    let found: Vec<_> =
+        diagnosis.findings.iter().map(|one| (&*one.warning.as_ref().unwrap().code, &*one.reporters)).collect();
+    assert_eq!(found[..2], [("DISK_FULL", &[2][..]), ("NO_REPORT", &[1][..])], "the most severe one comes first");
+    assert!(found.iter().all(|(code, _)| *code != "MOVING"), "the epoch log is read on one node only: {found:?}");
+    assert_eq!(diagnosis.summary, "CRITICAL: 2 of 3 nodes report that they serve, 5 problems");
+    assert_eq!(mks(&node, &["doctor"]).await.status, 9);
+}
+
+#[tokio::test]
+async fn a_user_without_the_right_to_observe_learns_that_warnings_are_hidden() {
+    let guarded = Guarded::start().await;
+    let header = format!("authorization: Bearer {}\r\n", guarded.user("reader", "read:default").await);
+    let status = ask_with(&guarded.node, "GET", "/v1/admin/status", &header, b"").await.json();
+    assert!(has(&status["warning_details"], Code::Hidden) && !has(&status["warning_details"], Code::NodeDown));
+}

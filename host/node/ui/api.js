@@ -1,0 +1,66 @@
+// Requests to the node that served this page.
+
+const TOKEN = "mks-token";
+const TIMEOUT_MS = 15000;
+
+/** An answer of the node that is an error. */
+export class Refusal extends Error {
+  /** @param {{reason: string, message: string}} error */
+  constructor({ reason, message }) {
+    super(message);
+    this.reason = reason;
+  }
+}
+
+/** The token lasts as long as the tab. No cookie has it, so other sites can't make the browser send it. */
+export const token = {
+  get: () => sessionStorage.getItem(TOKEN),
+  set: (/** @type {string} */ value) => sessionStorage.setItem(TOKEN, value),
+  clear: () => sessionStorage.removeItem(TOKEN),
+};
+
+/**
+ * @param {string} path below /v1/
+ * @param {RequestInit} [init]
+ */
+export async function request(path, init) {
+  const bearer = token.get();
+  const headers = { "x-requested-with": "dashboard", ...(bearer && { authorization: `Bearer ${bearer}` }) };
+  const response = await fetch(`../v1/${path}`, { headers, signal: AbortSignal.timeout(TIMEOUT_MS), ...init });
+  if (response.ok) return response;
+  // A proxy's error page is no JSON.
+  const body = await response.json().catch(() => null);
+  throw new Refusal(body?.error ?? { reason: "HTTP", message: `the answer has the status ${response.status}` });
+}
+
+/**
+ * @template {keyof AdminApi} Name
+ * @param {Name} name
+ * @returns {Promise<AdminApi[Name]>}
+ */
+export async function admin(name, query = "") {
+  return (await request(`admin/${name}${query}`)).json();
+}
+
+/**
+ * The lines of an answer in JSON Lines. Leaving the loop ends the request.
+ * @param {string} path
+ * @returns {AsyncGenerator<Item | {next: string | null}>}
+ */
+export async function* lines(path) {
+  const reader = (await request(path)).body?.pipeThrough(new TextDecoderStream()).getReader();
+  if (!reader) return;
+  try {
+    let rest = "";
+    for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
+      const complete = (rest + piece.value).split("\n");
+      rest = complete.pop() ?? "";
+      for (const line of complete.map((text) => JSON.parse(text))) {
+        if (line.error) throw new Refusal(line.error);
+        yield line;
+      }
+    }
+  } finally {
+    await reader.cancel();
+  }
+}

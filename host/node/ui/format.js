@@ -1,0 +1,59 @@
+// Numbers, times and bytes as text.
+
+import { h } from "./dom.js";
+
+/** Characters of a key or value that a page shows. */
+const SHOWN_MAX = 2000;
+
+/** @param {string | number} value */
+export const count = (value) => Number(value).toLocaleString("en");
+
+/** @param {string | number} value */
+export function size(value) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(1, Number(value))) / 10));
+  return `${(Number(value) / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
+}
+
+/** @param {string | number} ms */
+export function span(ms) {
+  const seconds = Math.round(Number(ms) / 1000);
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  return seconds < 172800 ? `${Math.round(seconds / 3600)} h` : `${Math.round(seconds / 86400)} days`;
+}
+
+/** A Unix time in UTC. @param {string | number} ms */
+export function moment(ms) {
+  const date = new Date(Number(ms));
+  return Number.isNaN(date.getTime()) ? `${ms} ms` : date.toISOString().replace("T", " ").replace("Z", "");
+}
+
+/** A hybrid logical clock has Unix milliseconds above its 16 lowest bits. @param {string} written */
+export const timestamp = (written) => moment(Number(BigInt(written) >> 16n));
+
+/** @param {string[]} nodes */
+export const names = (nodes) => nodes.map((node) => `n${node}`).join(", ");
+
+/** @param {string} base64 */
+export const fromBase64 = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+
+/** Bytes of the HTTP API, which are either text or base64. */
+/** @type {(text: string | null | undefined, base64: string | null | undefined) => Uint8Array} */
+export const bytesOf = (text, base64) => (base64 ? fromBase64(base64) : new TextEncoder().encode(text ?? ""));
+
+/** @type {(bytes: Uint8Array, prefix?: string) => string} */
+export const hex = (bytes, prefix = "") =>
+  Array.from(bytes, (byte) => prefix + byte.toString(16).padStart(2, "0")).join("");
+
+/** Bytes as text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
+export function shown(bytes) {
+  if (bytes.length === 0) return h("span", { class: "quiet" }, "(empty)");
+  let text;
+  try {
+    text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    text = `0x${hex(bytes.subarray(0, SHOWN_MAX))}`;
+  }
+  return h("code", {}, text.slice(0, SHOWN_MAX), text.length > SHOWN_MAX && `… (${size(bytes.length)} in all)`);
+}

@@ -1,0 +1,18 @@
+// What changed in the configuration, when, and by whom.
+
+import { admin } from "./api.js";
+import { h, table } from "./dom.js";
+import { moment } from "./format.js";
+
+export async function history() {
+  const { events } = await admin("epochs");
+  const rows = events
+    .toReversed()
+    .map(({ epoch, at_ms, who, what, times }) => [
+      h("span", { class: "wrap" }, what, times > 1 && ` (${times} times)`),
+      at_ms === "0" ? "-" : moment(at_ms).slice(0, -4),
+      who || "-",
+      epoch,
+    ]);
+  return [h("h1", {}, "History"), table("Changes", ["what", "when (UTC)", "who", "epoch"], rows)];
+}

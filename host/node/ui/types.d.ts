@@ -1,0 +1,100 @@
+// The parts of proto/mks/v1/admin.proto and proto/openapi.json that the pages read. 64-bit numbers are strings.
+
+interface Finding {
+  warning: { code: string; severity: string; text: string; command: string; machine: string; steps: string[] };
+  reporters: string[];
+}
+
+interface NodeReport {
+  node: string;
+  version: string;
+  ready: boolean;
+  uptime_ms: string;
+  resident_bytes: string;
+  operations: string;
+  records_estimate: string;
+  disk_bytes: string;
+  disk_free_bytes?: string;
+}
+
+interface Member {
+  node: string;
+  client_address: string;
+  zone: string;
+  weight: number;
+  alive: boolean;
+  linked: boolean;
+  clock_offset_ms: string;
+  leader: boolean;
+  voter: boolean;
+  partitions: number;
+  hints: string;
+  standing: string;
+}
+
+interface RingRange {
+  first: number;
+  last: number;
+  owners: string[];
+  next: string[];
+  cut_over: boolean;
+}
+
+interface Keyspace {
+  name: string;
+  n: number;
+  r: number;
+  w: number;
+  durability: string;
+  ttl_ms: string;
+  resolver?: string;
+  data_type?: string;
+}
+
+interface InstalledPlugin {
+  name: string;
+  version: string;
+  role: string;
+  waits: string[];
+  armed?: string;
+  quarantine?: { reason: string };
+  keyspaces: string[];
+  here: { conflicts: string; failures: string };
+  shadows: { keyspace: string; beside: string; conflicts: string; differs: string; failures: string }[];
+}
+
+interface Conflict {
+  keyspace: string;
+  resolver: string;
+  at_ms: string;
+  partition_key: string;
+  sort_key: string;
+  versions: { node: string; written: string; size: number; tombstone: boolean; kept: boolean }[];
+  value?: { head: string };
+}
+
+interface AdminApi {
+  diagnosis: { summary: string; findings: Finding[]; nodes: NodeReport[]; node: string };
+  members: { members: Member[]; removed: string[] };
+  ring: { partitions: number; ranges: RingRange[]; partition?: number };
+  moves: { change?: { id: string; partitions: number; left: number }; waits: string[] };
+  keyspaces: { keyspaces: { keyspace: Keyspace }[] };
+  plugins: { plugins: InstalledPlugin[] };
+  conflicts: { conflicts: Conflict[] };
+  epochs: { events: { epoch: string; at_ms: string; who: string; what: string; times: number }[] };
+}
+
+interface Version {
+  value?: string;
+  value_base64?: string;
+  written: string;
+  expires_ms?: number;
+}
+
+interface Item extends Version {
+  key?: string;
+  key_base64?: string;
+  sort?: string;
+  sort_base64?: string;
+  siblings?: Version[];
+}
