@@ -149,7 +149,39 @@ need_test_tools() {
   [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
 }
 
+# Installs the packages of those programs that are missing. Each argument is PROGRAM or PROGRAM:PACKAGE.
+need_programs() {
+  local program missing=()
+  for program; do have "${program%:*}" || [ -x "/usr/sbin/${program%:*}" ] || missing+=("${program#*:}"); done
+  [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
+}
+
+need_package_tools() { need_programs strip:binutils dpkg-shlibdeps:dpkg-dev umoci skopeo; }
+
+# Containers find each other by name only with netavark and aardvark-dns.
+need_podman() {
+  have podman && have podman-compose || install_packages podman podman-compose runc netavark aardvark-dns iptables uidmap
+}
+
+# Tests pack a binary, run it in containers and behind a proxy, scrape it, and open its dashboard. Debian starts a
+# service with the packages of HAProxy and Prometheus, so their programs are only unpacked.
+need_deploy_test_tools() {
+  local tools="$CARGO_TARGET_DIR/tools"
+  need_package_tools; need_podman
+  need_programs strace systemd-analyze:systemd chromium chromedriver:chromium-driver
+  [ ! -e "$tools/unpacked" ] && have apt-get || return 0
+  step "unpacking HAProxy and Prometheus into $tools"
+  apt_refresh
+  # shellcheck disable=SC2046
+  apt_get install -y --no-install-recommends $(apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+  mkdir -p "$tools"
+  (cd "$tools" && apt-get -q download haproxy prometheus && for deb in *.deb; do dpkg -x "$deb" . && rm "$deb"; done &&
+    touch unpacked) || die "apt-get could not download HAProxy and Prometheus"
+}
+
 need_lint_tools() {
+  need_programs shellcheck npm
+  python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
   cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 && return 0
   if have rustup && downloads_allowed; then
     step "adding rustfmt and clippy to the Rust toolchain"

@@ -93,7 +93,13 @@ pub fn mks_repair(node: &Node) -> Value {
 /// Runs an `mks` command that compiles or installs something first.
 #[must_use]
 pub fn mks_patiently(arguments: &[&str]) -> Output {
-    run_for(INSTALL_SECONDS, mks_binary().as_os_str(), arguments, b"")
+    run_patiently(mks_binary(), arguments)
+}
+
+/// Runs a program that may take minutes.
+#[must_use]
+pub fn run_patiently(program: impl AsRef<OsStr>, arguments: &[&str]) -> Output {
+    run_for(INSTALL_SECONDS, program.as_ref(), arguments, b"")
 }
 
 /// Asks over HTTP with curl; the arguments are curl's own.

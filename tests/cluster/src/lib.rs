@@ -23,7 +23,7 @@ mod text;
 pub use causal::{Carts, CausalHistory, CausalRead, CausalStory, CausalWrite, Siblings};
 pub use client::{TextClient, definition, text, texts};
 pub use cluster::{Cluster, NodeSetup};
-pub use command::{Output, curl, mks, mks_at, mks_json, mks_patiently, mks_repair, run, skipped};
+pub use command::{Output, curl, mks, mks_at, mks_json, mks_patiently, mks_repair, run, run_patiently, skipped};
 pub use history::{Contest, History, Holdings, Read, Story, Write};
 pub use hosts::Hosts;
 pub use load::{Load, Report};

@@ -45,6 +45,8 @@ pub struct Node {
     address: Ipv4Addr,
     directory: PathBuf,
     arguments: Vec<String>,
+    /// A command that runs the binary, such as `env NAME=value`.
+    wrapper: Vec<String>,
     /// What it runs; `None`: [`mks_binary`].
     binary: Option<PathBuf>,
     /// The network namespace that it runs in; `None`: this process's own.
@@ -56,7 +58,16 @@ impl Node {
     /// A node that listens on `address` and keeps config, log and data in `directory`; nothing is started.
     pub(crate) fn new(id: u64, address: Ipv4Addr, directory: PathBuf) -> Self {
         std::fs::create_dir_all(&directory).expect("the test's directory is writable");
-        Self { id, address, directory, arguments: Vec::new(), binary: None, namespace: None, child: None }
+        Self {
+            id,
+            address,
+            directory,
+            arguments: Vec::new(),
+            wrapper: Vec::new(),
+            binary: None,
+            namespace: None,
+            child: None,
+        }
     }
 
     /// Its id.
@@ -124,6 +135,11 @@ impl Node {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
+    /// From its next start on, this command runs the binary. It must replace itself, so that signals reach the node.
+    pub fn set_wrapper(&mut self, command: &[&str]) {
+        self.wrapper = command.iter().map(ToString::to_string).collect();
+    }
+
     /// From its next start on it runs this binary, such as that of a release; `None`: the one under test.
     pub fn set_binary(&mut self, binary: Option<&Path>) {
         self.binary = binary.map(Path::to_path_buf);
@@ -145,15 +161,10 @@ impl Node {
     pub fn start_logging_to(&mut self, stderr: Stdio) {
         assert!(!self.running(), "node {} runs already", self.id);
         let binary = self.binary.clone().unwrap_or_else(mks_binary);
-        let mut command = match &self.namespace {
-            // `ip` becomes the command: signals reach the node itself.
-            Some(name) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", name]).arg(binary);
-                command
-            }
-            None => Command::new(binary),
-        };
+        // `env` and `ip` become the command: signals reach the node itself.
+        let mut command = Command::new("env");
+        command.args(self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]));
+        command.args(&self.wrapper).arg(binary);
         command.arg("start").arg("--config").arg(self.config_path()).args(&self.arguments);
         // Settings of the person who runs the tests must not leak in.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MKS_")) {

@@ -13,6 +13,7 @@ mod config;
 mod containment;
 mod copies;
 mod data_types;
+mod deploy;
 mod dropping;
 mod engines;
 mod failures;

@@ -1,0 +1,288 @@
+# `promtool test rules` runs this. Each alert has a case that fires and one that does not.
+
+rule_files: [alerts.yml]
+
+tests:
+  - name: MksScrapeFails fires
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mks"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksScrapeFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksScrapeFails is silent
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mks"}', values: 1 0 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksScrapeFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksNodeDown fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_members{standing="up", alive="false"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNodeDown", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksNodeDown is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_members{standing="up", alive="false"}', values: 0 1 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNodeDown", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksNotReady fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_ready', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNotReady", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksNotReady is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_ready', values: 1x34 0x5}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNotReady", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksNoLeader fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_log_has_leader', values: 0x60}
+      - {series: 'mks_epoch', values: 5x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNoLeader", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksNoLeader is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_log_has_leader', values: 1x60}
+      - {series: 'mks_epoch', values: 5x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNoLeader", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksClockOffset fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CLOCK_OFFSET"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksClockOffset", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksClockOffset is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CLOCK_OFFSET"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksClockOffset", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksDiskLow fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_free_bytes', values: 199x60}
+      - {series: 'mks_disk_reserve_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskLow", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksDiskLow is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_free_bytes', values: 201x60}
+      - {series: 'mks_disk_reserve_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskLow", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksDiskFull fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_free_bytes', values: 99x60}
+      - {series: 'mks_disk_reserve_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskFull", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksDiskFull is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_free_bytes', values: 101x60}
+      - {series: 'mks_disk_reserve_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskFull", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksRequestsFail fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_operations_total{outcome="timeout"}', values: 0+20x60}
+      - {series: 'mks_operations_total{outcome="ok"}', values: 0+1000x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRequestsFail", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksRequestsFail is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_operations_total{outcome="timeout"}', values: 0+1x60}
+      - {series: 'mks_operations_total{outcome="ok"}', values: 0+1000x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRequestsFail", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksBusy fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_operations_total{outcome="busy"}', values: 0+5x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBusy", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksBusy is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_operations_total{outcome="busy"}', values: 7x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBusy", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksDiskCorrupt fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="DISK_CORRUPT"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskCorrupt", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksDiskCorrupt is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="DISK_CORRUPT"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksDiskCorrupt", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksAdapterFails fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_adapter_foreign_total', values: 0+1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksAdapterFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksAdapterFails is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_adapter_foreign_total', values: 3x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksAdapterFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksTablesDiffer fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_peer_forks_total', values: 0+1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksTablesDiffer", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksTablesDiffer is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_peer_forks_total', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksTablesDiffer", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksHintsDropped fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_hints_dropped_total{reason="full"}', values: 0+1x60}
+      - {series: 'mks_hints_dropped_total{reason="removed"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksHintsDropped", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksHintsDropped is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_hints_dropped_total{reason="full"}', values: 0x60}
+      - {series: 'mks_hints_dropped_total{reason="removed"}', values: 0+1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksHintsDropped", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksMovesStalled fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_moves_partitions_left', values: 12x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksMovesStalled", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksMovesStalled is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_moves_partitions_left', values: 100-1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksMovesStalled", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksPluginQuarantined fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="PLUGIN_QUARANTINED"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksPluginQuarantined", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksPluginQuarantined is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="PLUGIN_QUARANTINED"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksPluginQuarantined", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksWarning fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CERTIFICATE_EXPIRES", severity="warning"}', values: 1x60}
+      - {series: 'mks_warnings{code="MOVING", severity="note"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksWarning", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksWarning is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CERTIFICATE_EXPIRES", severity="warning"}', values: 0x60}
+      - {series: 'mks_warnings{code="MOVING", severity="note"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksWarning", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []

@@ -1,0 +1,136 @@
+# Alert rules for Prometheus. The job that scrapes the nodes must be named "mks".
+
+groups:
+  - name: mks
+    rules:
+      - alert: MksScrapeFails
+        expr: up{job="mks"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+          command: mks doctor
+
+      - alert: MksNodeDown
+        expr: max by (job) (mks_members{standing="up", alive="false"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nodes that do not answer gossip: {{ $value }}."
+          command: mks doctor
+
+      - alert: MksNotReady
+        expr: mks_ready == 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not serve."
+          command: mks doctor
+
+      - alert: MksNoLeader
+        expr: mks_log_has_leader == 0 and mks_epoch > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader of the epoch log."
+          command: mks node list
+
+      - alert: MksClockOffset
+        expr: mks_warnings{code="CLOCK_OFFSET"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from that of another node."
+          command: timedatectl status
+
+      - alert: MksDiskLow
+        expr: mks_disk_free_bytes < 2 * mks_disk_reserve_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is almost full."
+          command: df -h /var/lib/mks
+
+      - alert: MksDiskFull
+        expr: mks_disk_free_bytes < mks_disk_reserve_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because its disk is full."
+          command: df -h /var/lib/mks
+
+      - alert: MksRequestsFail
+        expr: |
+          sum by (job) (rate(mks_operations_total{outcome=~"timeout|quorum_lost|unavailable"}[5m]))
+          / sum by (job) (rate(mks_operations_total[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail, because too few owners answer."
+          command: mks doctor
+
+      - alert: MksBusy
+        expr: rate(mks_operations_total{outcome="busy"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses requests, because it has too many."
+          command: mks status
+
+      - alert: MksDiskCorrupt
+        expr: mks_warnings{code="DISK_CORRUPT"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} returns corrupt data."
+          command: dmesg -l err
+
+      - alert: MksAdapterFails
+        expr: |
+          increase(mks_adapter_failures_total[10m]) > 0
+          or increase(mks_adapter_damaged_total[10m]) > 0
+          or increase(mks_adapter_foreign_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A storage adapter of {{ $labels.instance }} fails."
+          command: journalctl -u mks -n 50
+
+      - alert: MksTablesDiffer
+        expr: increase(mks_peer_forks_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} and another node disagree about the owners of partitions."
+          command: journalctl -u mks -n 50
+
+      - alert: MksHintsDropped
+        expr: increase(mks_hints_dropped_total{reason!="removed"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped hints, so anti-entropy must repair another node."
+          command: mks repair
+
+      - alert: MksMovesStalled
+        expr: |
+          min by (job) (mks_moves_partitions_left) > 0
+          and max by (job) (changes(mks_moves_partitions_left[5m])) == 0
+        for: 25m
+        labels: {severity: warning}
+        annotations:
+          summary: "No partition has finished its move for 30 minutes."
+          command: mks moves
+
+      - alert: MksPluginQuarantined
+        expr: max by (job) (mks_warnings{code="PLUGIN_QUARANTINED"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A plugin is in quarantine."
+          command: mks plugin list
+
+      - alert: MksWarning
+        expr: |
+          mks_warnings{severity!="note",
+            code!~"NODE_DOWN|NO_LEADER|CLOCK_OFFSET|DISK_(LOW|FULL|CORRUPT)|PLUGIN_QUARANTINED"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}."
+          command: mks doctor

@@ -1,0 +1,41 @@
+//! The Debian package, the systemd unit, the image and the compose file. The steps are scripts in `shell/`.
+
+use super::{lacks, repository};
+use mks_tests_cluster::{Cluster, mks_binary, run, run_patiently, skipped};
+
+/// Runs a script in namespaces of its own. All its processes, mounts and networks end with it.
+fn isolated(script: &str, programs: &[&str]) {
+    const NAMESPACES: [&str; 6] = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    let probe = run("unshare", &[&NAMESPACES[..], &["true"]].concat(), b"");
+    if probe.status != 0 {
+        return skipped(script, probe.stderr.trim());
+    }
+    if lacks(script, programs) {
+        return;
+    }
+    // For its directory, and so that few clusters run at a time.
+    let cluster = Cluster::empty();
+    let paths = [repository("tests/cluster/shell").join(script), mks_binary(), cluster.path("")];
+    let paths = paths.each_ref().map(|path| path.to_str().unwrap());
+    let output = run_patiently("unshare", &[&NAMESPACES[..], &paths].concat());
+    match output.status {
+        0 => {}
+        77 => skipped(script, output.text().trim()),
+        _ => panic!("{}\n{}", output.text(), output.stderr),
+    }
+}
+
+#[test]
+fn the_debian_package_installs_a_user_and_a_valid_configuration_and_its_removal_keeps_the_data() {
+    isolated("deb", &["dpkg-shlibdeps", "systemd-sysusers"]);
+}
+
+#[test]
+fn the_unit_is_hardened_and_both_engines_work_within_its_limits() {
+    isolated("unit", &["systemd-analyze", "strace"]);
+}
+
+#[test]
+fn the_compose_file_survives_a_killed_container_and_scales() {
+    isolated("compose", &["podman", "podman-compose", "umoci", "skopeo", "haproxy", "prometheus"]);
+}
