@@ -173,7 +173,8 @@ need_deploy_test_tools() {
   step "unpacking HAProxy and Prometheus into $tools"
   apt_refresh
   # shellcheck disable=SC2046
-  apt_get install -y --no-install-recommends $(apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+  apt_get install -y --no-install-recommends --no-upgrade \
+    $(apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
   mkdir -p "$tools"
   (cd "$tools" && apt-get -q download haproxy prometheus && for deb in *.deb; do dpkg -x "$deb" . && rm "$deb"; done &&
     touch unpacked) || die "apt-get could not download HAProxy and Prometheus"
