@@ -9,7 +9,7 @@ use serde_json::Value;
 const ROUNDS: usize = 5;
 
 fn cpu_us(cluster: &Cluster, credentials: &str, client: &str) -> f64 {
-    let load = format!("--client {client} --keys 2000 --fill --durability os --warmup 500ms --duration 4s");
+    let load = format!("--client {client} --keys 2000 --fill --durability os --warmup 500ms --duration 4s 2>/dev/null");
     let report: Value =
         serde_json::from_str(&succeeds(cluster, &format!("{credentials} mks --json bench {load}"))).unwrap();
     assert!(report["errors"].as_object().unwrap().is_empty(), "{report}");
