@@ -314,7 +314,7 @@ pub enum OpError {
 
 fn forming(joined: u32, expected: u32) -> String {
     match expected {
-        0 => "this node belongs to no cluster yet".into(),
+        0 => "this node is starting, or belongs to no cluster yet".into(),
         _ => alloc::format!("the cluster is forming: {joined} of {expected} nodes have joined"),
     }
 }
