@@ -11,6 +11,15 @@ const FIXED: u64 = 500;
 const FRESH: u64 = 2_000;
 /// A mutation that so many seeds do not show is not caught.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
+/// Mutations that few seeds show, each with a seed that is tried first. The test prints the seed that caught each one.
+const RARE: [(&str, u64); 6] = [
+    ("hint-dropped-early", 1_619),
+    ("rid-early", 845),
+    ("dead-session", 721),
+    ("apply-unread", 222),
+    ("merge-nothing", 188),
+    ("range-no-tombstones", 96),
+];
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -101,7 +110,8 @@ fn a_seed_gives_the_same_trace_again() {
 fn every_deliberate_bug_is_caught() {
     let mut missed = Vec::new();
     for mutation in Mutation::ALL {
-        let caught = (0..MUTANT_SEEDS_MAX).find_map(|seed| {
+        let known = RARE.iter().filter(|(name, _)| *name == mutation.name()).map(|(_, seed)| *seed);
+        let caught = known.chain(0..MUTANT_SEEDS_MAX).find_map(|seed| {
             let violation = run(&Plan::draw(seed).with(*mutation), Keep::Nothing).violation?;
             Some((seed, violation.invariant))
         });
