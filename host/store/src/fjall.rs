@@ -7,14 +7,19 @@
 //! - A writer sleeps in steps of 100 ms while a keyspace has 4 full memtables, and spins from 20 sorted runs in level 0
 //!   on: [`Fjall::pressure`] reaches 1 before either.
 //! - Its writers wait while it syncs the journal before each flush: see [`trail`].
+//! - It writes and deletes whole tables at once, and may leave level 0 full: see [`janitor`].
 //! - A journal is only dropped when all keyspaces flushed what it holds: a cap on their size makes the idle ones flush.
 //! - Directories of new keyspaces are not fsynced: done here.
 //! - Large values could lie apart from the tree, as in WiscKey and Badger. But the space of those that are written over
 //!   is free only after a compaction of all tables that mention their file, and with many tables there is none. So all
 //!   values are in the tree.
 
+mod compactor;
+mod janitor;
 mod journal;
 mod trail;
+mod trash;
+mod write_back;
 
 use crate::effects::{Effects, settle};
 use crate::engine::{self, Birth, Engine};
@@ -27,6 +32,7 @@ use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Slice,
     Snapshot,
 };
+use janitor::Janitor;
 use mks_logic::port::{Batch, Read, StoreError, Table, Visit};
 use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
@@ -34,9 +40,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use trail::Trail;
+use write_back::{Pace, WriteBack};
 
-/// All sealed journals together, bytes: what a start replays at most, beside the active one of 64 MiB.
-const JOURNALS_BYTES_MAX: u64 = 128 << 20;
+/// Sealed journals from this size on make all keyspaces flush, bytes. It is the size of one journal and fjall's
+/// minimum. So a start usually replays only the active journal, which takes most of the time of a start.
+const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
 /// fjall's first worker never compacts: while compactions wait and the others are busy, it hands them back to the queue
 /// in a loop that takes a whole core. Each flush asks for as many compactions as there are workers, so with two of them
@@ -65,6 +73,7 @@ const RUNS_HARD: f64 = 19.0;
 /// See the module.
 pub(crate) struct Fjall {
     trail: Trail,
+    janitor: Janitor,
     tables: Tables,
     database: Database,
     directory: PathBuf,
@@ -105,7 +114,10 @@ impl Fjall {
         if birth == Birth::Old && !directory.join("version").try_exists().map_err(|e| io_error(&e))? {
             return Err(StoreError::Corrupt("fjall's version file is missing".into()));
         }
+        let growing = Arc::<WriteBack>::default();
+        let pace = Arc::new(Pace::new(Arc::clone(&growing)));
         let database = Database::builder(directory)
+            .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::clone(&pace) as _)))
             .cache_size(options.cache_bytes)
             .worker_threads((options.workers as usize).max(WORKERS_MIN))
             .max_journaling_size(JOURNALS_BYTES_MAX)
@@ -130,7 +142,16 @@ impl Fjall {
             files::sync_tree(directory).map_err(|e| io_error(&e))?;
         }
         let trail = Trail::start(directory).map_err(|e| io_error(&e))?;
-        Ok(Self { trail, tables, database, directory: directory.to_owned(), memtable_bytes: options.memtable() })
+        let keyspaces = Table::ALL.map(|table| tables.of(table).clone()).into();
+        let janitor = Janitor::start(directory, &database, keyspaces, growing).map_err(|e| io_error(&e))?;
+        Ok(Self {
+            trail,
+            janitor,
+            tables,
+            database,
+            directory: directory.to_owned(),
+            memtable_bytes: options.memtable(),
+        })
     }
 
     fn freeze(&self) -> View<'_> {
@@ -168,19 +189,28 @@ impl Fjall {
                 None => batch.remove(keyspace, key),
             }
         }
-        match catch_unwind(AssertUnwindSafe(|| batch.commit())) {
-            Ok(Ok(())) => self.trail.wrote(bytes),
-            Ok(Err(e)) => Err(StoreError::Fatal(format!("fjall could not commit: {e:?}"))),
-            Err(_) => Err(StoreError::Fatal("fjall panicked in a commit".into())),
+        match catch_unwind(AssertUnwindSafe(|| batch.commit().and_then(|()| self.seal_oversized()))) {
+            Ok(Ok(())) => self.janitor.committed(),
+            Ok(Err(e)) => return Err(StoreError::Fatal(format!("fjall could not commit: {e:?}"))),
+            Err(_) => return Err(StoreError::Fatal("fjall panicked in a commit".into())),
         }
+        self.trail.wrote(bytes)
+    }
+
+    /// fjall keeps the memtable size with which a directory was created. This enforces a smaller one.
+    fn seal_oversized(&self) -> Result<(), fjall::Error> {
+        for keyspace in Table::ALL.map(|table| self.tables.of(table)) {
+            if keyspace.tree.active_memtable().size() > self.memtable_bytes + self.memtable_bytes / 4 {
+                keyspace.rotate_memtable()?;
+            }
+        }
+        Ok(())
     }
 
     /// Bytes in memtables beyond the one that each table is filling.
     fn backlog(&self) -> u64 {
-        let filling: u64 = Table::ALL
-            .into_iter()
-            .map(|table| self.tables.of(table).tree.active_memtable().size().min(self.memtable_bytes))
-            .sum();
+        let filling: u64 =
+            Table::ALL.into_iter().map(|table| self.tables.of(table).tree.active_memtable().size()).sum();
         self.database.write_buffer_size().saturating_sub(filling)
     }
 }

@@ -117,7 +117,7 @@ pub struct Options {
     /// Cache of blocks that were read, for all tables together.
     pub cache_bytes: u64,
     /// One write buffer of one table. At most seven of them are full at any time; smaller ones are flushed in
-    /// shorter bursts, larger ones compact less. fjall keeps the size with which the directory was made.
+    /// shorter bursts, larger ones compact less. fjall stays below the size with which the directory was made.
     pub memtable_bytes: u64,
     /// Values of [`mks_logic::port::Table::Records`] from this size on are stored apart from the tree; 0: never.
     ///

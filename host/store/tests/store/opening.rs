@@ -102,3 +102,19 @@ fn a_range_too_large_for_one_batch_is_refused_as_a_whole() {
     store.apply(vec![half], Durability::Os).expect("a part fits");
     assert_eq!(store.get(Table::Log, b"00049999").unwrap(), None);
 }
+
+#[test]
+fn a_store_takes_writes_with_much_smaller_memtables_than_it_was_created_with() {
+    for engine in durable() {
+        let directory = tempfile::tempdir().unwrap();
+        let small = small(engine, directory.path());
+        for (round, options) in [Options { memtable_bytes: 32 << 20, ..small.clone() }, small].iter().enumerate() {
+            let store = open(options).unwrap();
+            for number in 0..=u8::MAX {
+                let (key, value) = (vec![round as u8, number].into(), vec![number; 3 << 10].into());
+                store.apply(vec![Change::Put { table: Table::Records, key, value }], Durability::Os).unwrap();
+            }
+            assert!(store.get(Table::Records, &[0, 0]).unwrap().is_some(), "{engine}");
+        }
+    }
+}

@@ -58,6 +58,8 @@ struct State {
     opened: u64,
     /// Open files that have not been told yet that something was lost: see [`PowerDisk::lose_held`].
     untold: BTreeSet<u64>,
+    /// Files without a name. They may still be open.
+    removed: BTreeSet<u64>,
     /// See [`PowerDisk::like_linux`].
     keeps_new_names: bool,
     random: u64,
@@ -102,7 +104,7 @@ impl State {
             crtime: UNIX_EPOCH,
             kind,
             perm: 0o755,
-            nlink: 1,
+            nlink: u32::from(!self.removed.contains(&ino.0)),
             uid: 0,
             gid: 0,
             rdev: 0,
@@ -133,6 +135,7 @@ impl State {
             return Err(Errno::ENOTEMPTY);
         }
         self.directory(parent)?.live.remove(name);
+        self.removed.insert(ino.0);
         Ok(())
     }
 
@@ -253,6 +256,7 @@ impl PowerDisk {
             held,
             opened,
             untold,
+            removed: BTreeSet::new(),
             keeps_new_names,
             random,
         })))
@@ -350,6 +354,7 @@ impl PowerDisk {
             reachable.insert(ino, node);
         }
         state.nodes = reachable;
+        state.removed.clear();
         state.plan = None;
         state.power = true;
     }

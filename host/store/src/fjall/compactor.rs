@@ -1,0 +1,75 @@
+//! Starts the compactions that fjall does not start.
+//!
+//! fjall looks for a compaction only after a flush. If the levels are busy at that moment, it does not look again. So
+//! level 0 can stay full, and writers that wait for it never cause the next flush.
+
+use fjall::{AbstractTree as _, Database, Keyspace};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+/// Sorted runs in level 0 at which fjall compacts.
+const RUNS: usize = 4;
+/// How often the trees are looked at while a compaction is due, and otherwise.
+const BUSY_PERIOD: Duration = Duration::from_millis(10);
+const IDLE_PERIOD: Duration = Duration::from_millis(250);
+/// The pause after a compaction that failed. It changed nothing; fjall stops the store when one of its own fails.
+const FAILED_PERIOD: Duration = Duration::from_secs(30);
+
+/// Runs until the sender of `stopped` is dropped.
+pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) {
+    let mut period = IDLE_PERIOD;
+    while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
+        let fullest = keyspaces.iter().max_by_key(|keyspace| keyspace.tree.l0_run_count());
+        period = match fullest.filter(|keyspace| keyspace.tree.l0_run_count() >= RUNS) {
+            None => IDLE_PERIOD,
+            Some(_) if database.active_compactions() > 0 => BUSY_PERIOD,
+            Some(keyspace) => compact(database, keyspace).map_or_else(
+                |error| {
+                    tracing::error!(table = &**keyspace.name(), error, "fjall could not compact");
+                    FAILED_PERIOD
+                },
+                |()| BUSY_PERIOD,
+            ),
+        };
+    }
+}
+
+/// Does what a worker of fjall does.
+fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), String> {
+    let strategy = keyspace.config.compaction_strategy.clone();
+    let unseen_below = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+    let compacted = catch_unwind(AssertUnwindSafe(|| keyspace.tree.compact(strategy, unseen_below)));
+    compacted.map_err(|_| "it panicked on its files".to_owned())?.map_err(|error| format!("{error:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fjall::KeyspaceCreateOptions;
+    use std::sync::mpsc::channel;
+    use std::time::Instant;
+
+    #[test]
+    fn a_full_level_0_is_compacted_without_another_flush() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().unwrap();
+        let keyspace = database.keyspace("records", KeyspaceCreateOptions::default).unwrap();
+        for round in 0..19 {
+            keyspace.insert("key", [round]).unwrap();
+            keyspace.tree.flush_active_memtable(0).unwrap();
+        }
+        assert_eq!(keyspace.tree.l0_run_count(), 19);
+        let (running, stopped) = channel();
+        std::thread::scope(|scope| {
+            let (database, keyspaces, begun) = (&database, [keyspace.clone()], Instant::now());
+            scope.spawn(move || run(database, &keyspaces, &stopped));
+            while keyspace.tree.l0_run_count() >= RUNS && begun.elapsed() < Duration::from_secs(60) {
+                std::thread::sleep(BUSY_PERIOD);
+            }
+            drop(running);
+        });
+        assert_eq!(keyspace.tree.l0_run_count(), 0);
+        assert_eq!(keyspace.get("key").unwrap().as_deref(), Some(&[18][..]));
+    }
+}

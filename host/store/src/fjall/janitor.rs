@@ -1,0 +1,106 @@
+//! The threads that work beside fjall's own. They spread its bursts of disk work over time ([`super::write_back`],
+//! [`super::trash`]), and start compactions that are overdue ([`super::compactor`]).
+
+use super::compactor;
+use super::journal;
+use super::trash::Trash;
+use super::write_back::WriteBack;
+use fjall::{AbstractTree as _, Database, Keyspace};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// How often growing files are looked at, and how often anything else.
+const BUSY_PERIOD: Duration = Duration::from_millis(2);
+const IDLE_PERIOD: Duration = Duration::from_millis(250);
+
+/// The threads end when this is dropped.
+pub(super) struct Janitor {
+    keyspaces: Vec<Keyspace>,
+    /// Tables that fjall had begun at the last commit.
+    begun: AtomicU64,
+    /// Both are `None` only while it is dropped.
+    wake: Option<SyncSender<()>>,
+    running: Option<Sender<()>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Janitor {
+    pub(super) fn start(
+        directory: &Path,
+        database: &Database,
+        keyspaces: Vec<Keyspace>,
+        files: Arc<WriteBack>,
+    ) -> io::Result<Self> {
+        let ((wake, woken), (hold, to_hold), (running, stopped)) = (sync_channel(1), channel(), channel());
+        let next = keyspaces.iter().map(|keyspace| (keyspace.clone(), keyspace.tree.next_table_id())).collect();
+        let (directory, database, trees) = (directory.to_owned(), database.clone(), keyspaces.clone());
+        let thread = |name: &str| thread::Builder::new().name(name.to_owned());
+        let threads = vec![
+            thread("table-trail").spawn(move || follow_tables(next, &files, &woken, &hold))?,
+            thread("trash").spawn(move || empty_trash(&directory, &to_hold))?,
+            thread("compactor").spawn(move || compactor::run(&database, &trees, &stopped))?,
+        ];
+        Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
+    }
+
+    /// Called after each commit. While clients write, a new table is noticed at once.
+    pub(super) fn committed(&self) {
+        let begun = self.keyspaces.iter().map(|keyspace| keyspace.tree.next_table_id()).sum();
+        if self.begun.swap(begun, Ordering::Relaxed) != begun {
+            // A full channel: the thread is about to look.
+            let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
+        }
+    }
+}
+
+impl Drop for Janitor {
+    fn drop(&mut self) {
+        (self.wake, self.running) = (None, None);
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// `next` has each keyspace with the number of the first table that was not seen yet.
+fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<PathBuf>) {
+    let mut period = IDLE_PERIOD;
+    while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
+        for (keyspace, next) in &mut next {
+            let end = keyspace.tree.next_table_id();
+            for number in std::mem::replace(next, end)..end {
+                let path = keyspace.path().join("tables").join(number.to_string());
+                files.follow(path.clone());
+                let _ = hold.send(path);
+            }
+        }
+        period = if files.catch_up() { BUSY_PERIOD } else { IDLE_PERIOD };
+    }
+}
+
+fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) {
+    let (mut trash, mut new, mut collected) = (Trash::default(), Vec::new(), Instant::now());
+    let mut pause = IDLE_PERIOD;
+    loop {
+        match to_hold.recv_timeout(pause) {
+            Ok(path) => new.push((Instant::now(), path)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+        if collected.elapsed() >= IDLE_PERIOD {
+            // A table gets its number a moment before its file exists.
+            new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
+            journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
+            trash.collect();
+            collected = Instant::now();
+        }
+        // The disk is free for others at least half of the time.
+        let begun = Instant::now();
+        pause = if trash.free_piece() { begun.elapsed().max(BUSY_PERIOD) } else { IDLE_PERIOD };
+    }
+}
