@@ -163,21 +163,30 @@ need_podman() {
   have podman && have podman-compose || install_packages podman podman-compose runc netavark aardvark-dns iptables uidmap
 }
 
-# Tests pack a binary, run it in containers and behind a proxy, scrape it, and open its dashboard. Debian starts a
-# service with the packages of HAProxy and Prometheus, so their programs are only unpacked.
+# Tests pack a binary, run it in containers and behind a proxy, scrape it, open its dashboard, and compare it with
+# other stores.
 need_deploy_test_tools() {
-  local tools="$CARGO_TARGET_DIR/tools"
   need_package_tools; need_podman
   need_programs strace systemd-analyze:systemd chromium chromedriver:chromium-driver
-  [ ! -e "$tools/unpacked" ] && have apt-get || return 0
-  step "unpacking HAProxy and Prometheus into $tools"
+  unpack_servers haproxy prometheus etcd-server redis-tools
+  # The package redis-server has only this link and the service.
+  [ ! -e "$CARGO_TARGET_DIR/tools/usr/bin/redis-check-rdb" ] ||
+    ln -sf redis-check-rdb "$CARGO_TARGET_DIR/tools/usr/bin/redis-server"
+}
+
+# Debian starts a service with the package of a server. So these packages are only unpacked, and their libraries
+# installed.
+unpack_servers() {
+  local tools="$CARGO_TARGET_DIR/tools"
+  [ "$(cat "$tools/unpacked" 2>/dev/null)" != "$*" ] && have apt-get || return 0
+  step "unpacking $* into $tools"
   apt_refresh
   # shellcheck disable=SC2046
   apt_get install -y --no-install-recommends --no-upgrade \
-    $(apt-cache depends haproxy | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    $(apt-cache depends "$@" | awk '$1 == "Depends:" && $2 ~ /^lib/ && $2 !~ /^libjs/ { print $2 }')
   mkdir -p "$tools"
-  (cd "$tools" && apt-get -q download haproxy prometheus && for deb in *.deb; do dpkg -x "$deb" . && rm "$deb"; done &&
-    touch unpacked) || die "apt-get could not download HAProxy and Prometheus"
+  (cd "$tools" && apt-get -q download "$@" && for deb in *.deb; do dpkg -x "$deb" . && rm "$deb"; done &&
+    echo "$*" >unpacked) || die "apt-get could not download: $*"
 }
 
 need_lint_tools() {

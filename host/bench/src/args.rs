@@ -1,15 +1,20 @@
 //! What a benchmark can be told.
 
+use anyhow::Context as _;
 use clap::{Args, ValueEnum};
 use mks_client::{Durability, duration};
 use serde::Serialize;
+use std::path::PathBuf;
 use std::time::Duration;
+use tempfile::TempDir;
 
 const NOTES: &str = "\
 Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not
 from when it was sent. So a stalled node shows in the figures although the client waits for it.
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
-It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.";
+It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
+--against starts three processes of each other store on this machine, sends them the same load, and removes them again.
+They get one request per operation: for the same client on both sides, add --client unary.";
 
 /// `mks bench`
 #[derive(Clone, Debug, Args)]
@@ -62,9 +67,16 @@ pub struct BenchArgs {
     /// Also measure network and storage engine alone, and compare
     #[arg(long)]
     pub(super) limits: bool,
-    /// Directory in which --limits measures the engine [default: the directory for temporary files]
-    #[arg(long, value_name = "DIR", requires = "limits")]
-    pub(super) engine_dir: Option<std::path::PathBuf>,
+    /// Also measure other stores with the same load, and compare. Their servers must be installed
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "STORES")]
+    pub(super) against: Vec<Other>,
+    /// Also measure fdatasync beside the load, to tell a slow disk from a slow node
+    #[arg(long)]
+    pub(super) probe: bool,
+    /// Directory for the files of --limits, --against and --probe. Use the disk of the nodes [default: the directory
+    /// for temporary files]
+    #[arg(long, value_name = "DIR", visible_alias = "dir")]
+    pub(super) engine_dir: Option<PathBuf>,
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub(super) keyspace: String,
@@ -86,6 +98,13 @@ impl BenchArgs {
             return Err(format!("--skew is {}, but must be above 0 and at most 10", self.skew));
         }
         Ok(())
+    }
+
+    /// A new directory that is removed when it is dropped.
+    pub(super) fn scratch(&self) -> anyhow::Result<TempDir> {
+        let parent = self.engine_dir.clone().unwrap_or_else(std::env::temp_dir);
+        let scratch = tempfile::Builder::new().prefix("mks-bench-").tempdir_in(&parent);
+        scratch.with_context(|| format!("can't create a directory in {}; name another with --dir", parent.display()))
     }
 }
 
@@ -132,6 +151,15 @@ pub(super) enum Link {
     Unary,
     /// The Rust client library: pipelined, and each operation goes to an owner of its key
     Ring,
+}
+
+/// A store to compare with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum Other {
+    /// Three members
+    Etcd,
+    /// A primary and two replicas; each put is followed by WAIT 1
+    Redis,
 }
 
 /// Which keys are asked for.

@@ -74,7 +74,9 @@ pub(super) struct ServerCpu {
     pub(super) resident_bytes: Option<u64>,
 }
 
-/// User and system time of a process with all its threads, also those that ended.
+/// User and system time of a process with all its threads, and of its children that ended.
+///
+/// Redis rewrites its log in a child.
 fn process_us(pid: &str) -> Option<u64> {
     stat_us(&read(format!("/proc/{pid}/stat"))?)
 }
@@ -82,10 +84,8 @@ fn process_us(pid: &str) -> Option<u64> {
 fn stat_us(stat: &str) -> Option<u64> {
     // The name may hold anything, also `)` and blanks: what follows its last `)` is fields.
     let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some((user + system) * TICK_US)
+    let ticks: Vec<u64> = fields.split_whitespace().skip(11).take(4).map_while(|field| field.parse().ok()).collect();
+    (ticks.len() == 4).then(|| ticks.iter().sum::<u64>() * TICK_US)
 }
 
 /// Time that all cores were not idle.
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn a_name_with_brackets_does_not_shift_the_fields() {
         let stat = "77 (a) b (c)) S 1 77 77 0 -1 4194304 100 0 0 0 250 50 7 7 20 0 4 0 100 1 1";
-        assert_eq!(stat_us(stat), Some(3_000_000));
+        assert_eq!(stat_us(stat), Some(3_140_000));
         assert_eq!(stat_us("77 (mks"), None);
     }
 

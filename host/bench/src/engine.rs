@@ -4,7 +4,7 @@ use crate::args::BenchArgs;
 use crate::cpu::Sample;
 use crate::shell::OpenEngine;
 use crate::workload::{Picker, key_of};
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use mks_logic::id::{Key, KeyspaceId};
@@ -36,10 +36,7 @@ pub(super) struct EngineCost {
 
 /// Loads the keys, overwrites them, reads them. Blocks the caller: nothing else should run meanwhile.
 pub(super) fn measure(name: &str, args: &BenchArgs, bar: &ProgressBar, open: OpenEngine) -> anyhow::Result<EngineCost> {
-    let parent = args.engine_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let scratch = tempfile::Builder::new().prefix("mks-bench-").tempdir_in(&parent).with_context(|| {
-        format!("can't create a directory in {}; name another one with --engine-dir", parent.display())
-    })?;
+    let scratch = args.scratch()?;
     let store = open(name, scratch.path())?;
     let mut bench = Bench::new(&*store, args);
     bar.set_message("loading the engine");

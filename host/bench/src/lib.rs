@@ -10,6 +10,8 @@ mod args;
 mod cpu;
 mod workload;
 mod load;
+mod probe;
+mod other;
 mod session;
 mod unary;
 mod workers;
@@ -18,6 +20,7 @@ mod floor;
 mod report;
 mod window;
 mod limits;
+mod against;
 
 pub use args::BenchArgs;
 pub use floor::{FloorArgs, floor_node};
@@ -27,15 +30,8 @@ pub use shell::{Error, NewTable, OpenEngine, Shell};
 use args::ServerPids;
 use cpu::Process;
 use futures_util::future::join_all;
-use load::{Load, Phase};
 use mks_client::{Attempt, Client, connect};
-use std::time::{Duration, Instant};
-use tokio::task::LocalSet;
-use window::GLANCE;
-use workload::Plan;
-
-/// A fill that gets nothing done for this long is given up.
-const STUCK: Duration = Duration::from_secs(30);
+use workers::Target;
 
 /// Runs the benchmark.
 ///
@@ -43,19 +39,22 @@ const STUCK: Duration = Duration::from_secs(30);
 /// When no node answers, or this machine can't measure.
 pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Report, Error> {
     args.check().map_err(Error::Usage)?;
+    let others = against::installed(args)?;
     let client = &client.at(reachable(client, shell).await?)?;
+    let target = Target::Nodes(client);
     if args.fill {
-        fill(client, args, shell).await?;
+        window::fill(target, args, shell).await?;
     }
     let servers = match &args.pids {
         ServerPids::None => Vec::new(),
         ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
         ServerPids::Auto => cpu::listeners(client.addresses()),
     };
-    let mut report = window::measure(client, &servers, args, (shell.progress)("measuring", None)).await?;
+    let mut report = window::measure(target, &servers, args, (shell.progress)("measuring", None)).await?;
     if args.limits {
         report.limits = Some(limits::measure(&report, args, shell).await?);
     }
+    report.against = against::measure(others, args, shell).await?;
     Ok(report)
 }
 
@@ -78,42 +77,4 @@ async fn reachable(client: &Client, shell: Shell) -> Result<Vec<String>, Error> 
         (shell.remark)(&format!("note: continuing without {address}: {reason}"));
     }
     Ok(reached)
-}
-
-/// Puts every key once.
-async fn fill(client: &Client, args: &BenchArgs, shell: Shell) -> Result<(), Error> {
-    let load = Load::new(args, Plan::Fill);
-    load.set_phase(Phase::Measure);
-    let bar = (shell.progress)("filling", Some(args.keys));
-    let local = LocalSet::new();
-    local
-        .run_until(async {
-            let mut workers = workers::spawn(&load, client, args);
-            let mut progressed = Instant::now();
-            while !matches!(tokio::time::timeout(GLANCE, workers.join_next()).await, Ok(None)) {
-                if load.completed() > bar.position() {
-                    progressed = Instant::now();
-                }
-                if progressed.elapsed() > STUCK {
-                    return Err(anyhow::anyhow!(
-                        "filling stopped at {} keys: {:?}",
-                        load.completed(),
-                        load.recorder().errors
-                    ));
-                }
-                bar.set_position(load.completed());
-            }
-            Ok(())
-        })
-        .await?;
-    bar.finish_and_clear();
-    let failed: u64 = load.recorder().errors.values().sum();
-    if failed > 0 {
-        (shell.remark)(&format!(
-            "note: {failed} of {} keys could not be filled: {:?}",
-            args.keys,
-            load.recorder().errors
-        ));
-    }
-    Ok(())
 }

@@ -6,6 +6,7 @@ use crate::floor::Floor;
 use crate::report::{Limits, Report};
 use crate::shell::{Error, Shell};
 use crate::window;
+use crate::workers::Target;
 use mks_client::Client;
 use std::time::Duration;
 
@@ -18,10 +19,11 @@ const FLOOR_DURATION_MAX: Duration = Duration::from_secs(10);
 
 /// Measures the floor with the client, mix and concurrency of `args`, then the engine that the nodes run.
 pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> Result<Limits, Error> {
-    let floor_args = BenchArgs { duration: args.duration.min(FLOOR_DURATION_MAX), rate: None, ..args.clone() };
+    let floor_args =
+        BenchArgs { duration: args.duration.min(FLOOR_DURATION_MAX), rate: None, probe: false, ..args.clone() };
     let nodes = Floor::start(args.value_size)?;
     let floor = window::measure(
-        &Client::new(&nodes.addresses)?,
+        Target::Nodes(&Client::new(&nodes.addresses)?),
         &nodes.processes,
         &floor_args,
         (shell.progress)("network alone", None),

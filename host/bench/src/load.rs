@@ -161,6 +161,11 @@ impl Pace {
     }
 }
 
+/// An empty histogram of microseconds.
+pub(super) fn histogram() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("1 to 600,000,000 at 3 digits is a valid histogram")
+}
+
 /// Latencies and errors of one phase.
 #[derive(Debug)]
 pub(super) struct Recorder {
@@ -176,9 +181,6 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn new() -> Self {
-        let histogram = || {
-            Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("1 to 600,000,000 at 3 digits is a valid histogram")
-        };
         Self { puts: histogram(), gets: histogram(), absent: 0, errors: BTreeMap::new() }
     }
 

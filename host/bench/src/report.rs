@@ -92,6 +92,17 @@ pub(super) struct Limits {
     pub(super) p99_over_floor: f64,
 }
 
+/// Another store under the same load.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(super) struct Comparison {
+    pub(super) store: &'static str,
+    pub(super) version: String,
+    /// What its answers guarantee.
+    pub(super) guarantee: &'static str,
+    #[serde(flatten)]
+    pub(super) report: Report,
+}
+
 /// The result of `mks bench`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
@@ -117,6 +128,11 @@ pub struct Report {
     pub(super) engine_work: Option<EngineWork>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) limits: Option<Limits>,
+    /// The fdatasync calls of `--probe`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) probe: Option<Latency>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) against: Vec<Comparison>,
 }
 
 impl Report {
@@ -156,6 +172,8 @@ impl Report {
             engine: engines.name,
             engine_work: engines.work,
             limits: None,
+            probe: None,
+            against: Vec::new(),
         })
     }
 
@@ -167,6 +185,9 @@ impl Report {
             if latency.count > 0 {
                 rows.add_row(latency_row(name, latency));
             }
+        }
+        if let Some(probe) = &self.probe {
+            rows.add_row(latency_row("fdatasync", probe));
         }
         let mut text = format!("{rows}\n");
         // Writing to a String can't fail.
@@ -192,7 +213,49 @@ impl Report {
         if let Some(limits) = &self.limits {
             limits_text(limits, table, &mut text);
         }
+        if !self.against.is_empty() {
+            self.against_text(table, &mut text);
+        }
         text
+    }
+
+    fn against_text(&self, table: NewTable, text: &mut String) {
+        let mut rows = table(&["store", "ops/s", "us CPU per operation", "p50 ms", "p99", "max", "MiB per process"]);
+        rows.add_row(self.store_row("mks".to_owned()));
+        for Comparison { store, version, report, .. } in &self.against {
+            rows.add_row(report.store_row(format!("{store} {version}")));
+        }
+        let _ = writeln!(text, "{rows}");
+        for Comparison { store, guarantee, report, .. } in &self.against {
+            let _ = writeln!(text, "{store}: {guarantee}");
+            if report.operations > 0 {
+                let _ = writeln!(text, "  mks has {:.2} x its rate", self.ops_per_s / report.ops_per_s);
+            }
+            if report.absent > 0 {
+                let _ = writeln!(text, "  {} gets found no value (--fill puts every key first)", report.absent);
+            }
+            for (reason, count) in &report.errors {
+                let _ = writeln!(text, "  ERRORS: {count} x {reason}");
+            }
+            if report.foreign_cores > FOREIGN_CORES_MAX {
+                let _ = writeln!(text, "  NOISY: {:.1} cores were busy with other work", report.foreign_cores);
+            }
+        }
+    }
+
+    fn store_row(&self, store: String) -> [String; 7] {
+        let known = |figure: Option<String>| figure.unwrap_or_else(|| "unknown".to_owned());
+        let cpu = self.server_cpu_us_per_op.filter(|_| self.operations > 0);
+        let resident = self.servers.iter().filter_map(|server| server.resident_bytes).max();
+        [
+            store,
+            format!("{:.0}", self.ops_per_s),
+            known(cpu.map(|us| format!("{us:.1}"))),
+            ms(self.all.p50_us),
+            ms(self.all.p99_us),
+            ms(self.all.max_us),
+            known(resident.map(|bytes| (bytes >> 20).to_string())),
+        ]
     }
 
     fn cpu_text(&self, text: &mut String) {
@@ -222,8 +285,11 @@ impl Report {
     }
 }
 
+fn ms(us: u64) -> String {
+    format!("{:.2}", us as f64 / 1e3)
+}
+
 fn latency_row(name: &str, latency: &Latency) -> [String; 8] {
-    let ms = |us: u64| format!("{:.2}", us as f64 / 1e3);
     [
         name.to_owned(),
         latency.count.to_string(),

@@ -1,6 +1,7 @@
-//! Workers that wait for each answer: with one gRPC call per operation, or through the client library.
+//! Workers that wait for each answer: with one request per operation, or through the client library.
 
 use crate::load::{Load, Next, Outcome};
+use crate::other::{etcd, redis};
 use crate::session::{RECONNECT_PAUSE, reason_of};
 use crate::workload::Op;
 use mks_client::{Channel, Client, Credentials, connect, kv_client};
@@ -11,10 +12,11 @@ use tonic::Code;
 
 const UNREACHABLE: &str = "UNREACHABLE";
 
-#[derive(Clone)]
 enum Caller {
     Node(KvClient<Channel>),
     Library(Client),
+    Etcd(etcd::Connection),
+    Redis(redis::Connection),
 }
 
 /// Why an operation failed.
@@ -25,30 +27,45 @@ struct Failed {
 
 /// Keeps `slots` calls under way at one node until the load is over.
 pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
-    run_slots(load, slots, async || connect(&address, &credentials).await.ok().map(kv_client).map(Caller::Node)).await;
+    run_slots(load, slots, async || connect(&address, &credentials).await.ok().map(kv_client), Caller::Node).await;
 }
 
 /// Keeps `slots` operations under way at the owners of their keys until the load is over.
 pub(super) async fn run_library(load: Load, client: Client, slots: u32) {
-    run_slots(load, slots, async || client.clone().discover().await.ok().map(Caller::Library)).await;
+    run_slots(load, slots, async || client.clone().discover().await.ok(), Caller::Library).await;
 }
 
-async fn run_slots(load: Load, slots: u32, connect: impl AsyncFn() -> Option<Caller>) {
-    let caller = loop {
-        match connect().await {
-            Some(caller) => break caller,
-            None if load.is_over() => return,
-            None => {
-                load.recorder().fail(UNREACHABLE);
-                tokio::time::sleep(RECONNECT_PAUSE).await;
-            }
-        }
-    };
+/// Keeps `slots` calls under way at one member of etcd until the load is over.
+pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
+    run_slots(load, slots, async || etcd::Connection::open(&address).await, Caller::Etcd).await;
+}
+
+/// Keeps one operation under way at the primary of Redis until the load is over.
+pub(super) async fn run_redis(load: Load, address: String) {
+    if let Some(connection) = connected(&load, async || redis::Connection::open(&address).await).await {
+        one_after_the_other(load, Caller::Redis(connection)).await;
+    }
+}
+
+async fn run_slots<C: Clone>(load: Load, slots: u32, connect: impl AsyncFn() -> Option<C>, caller: fn(C) -> Caller) {
+    let Some(connection) = connected(&load, connect).await else { return };
     let mut calls = JoinSet::new();
     for _ in 0..slots {
-        calls.spawn_local(one_after_the_other(load.clone(), caller.clone()));
+        calls.spawn_local(one_after_the_other(load.clone(), caller(connection.clone())));
     }
     while calls.join_next().await.is_some() {}
+}
+
+/// Tries to connect until the load is over.
+async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Option<C> {
+    loop {
+        let connection = connect().await;
+        if connection.is_some() || load.is_over() {
+            return connection;
+        }
+        load.recorder().fail(UNREACHABLE);
+        tokio::time::sleep(RECONNECT_PAUSE).await;
+    }
 }
 
 async fn one_after_the_other(load: Load, mut caller: Caller) {
@@ -68,6 +85,12 @@ async fn one_after_the_other(load: Load, mut caller: Caller) {
         let answer = match &mut caller {
             Caller::Node(client) => call_node(client, op).await,
             Caller::Library(client) => call_library(client, op).await,
+            Caller::Etcd(connection) => {
+                connection.call(op).await.map_err(|status| Failed { reason: reason_of(&status), code: status.code() })
+            }
+            Caller::Redis(connection) => {
+                connection.call(op).await.map_err(|_| Failed { reason: UNREACHABLE.into(), code: Code::Unavailable })
+            }
         };
         let pauses = matches!(answer, Err(Failed { code: Code::Unavailable, .. }));
         load.done(kind, due, answer.unwrap_or_else(|failed| Outcome::Failed(failed.reason)));

@@ -1,27 +1,67 @@
-//! One measured run: warm-up, window, drain.
+//! One measured run: fill, warm-up, window, drain.
 
 use crate::args::BenchArgs;
 use crate::cpu::{self, Process};
 use crate::load::{Load, Phase};
-use crate::report::{self, Report};
-use crate::shell::Error;
-use crate::workers::spawn;
+use crate::probe::Probe;
+use crate::report::{self, Engines, Latency, Report};
+use crate::shell::{Error, Shell};
+use crate::workers::{Target, spawn};
 use crate::workload::Plan;
 use indicatif::ProgressBar;
-use mks_client::Client;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 
 /// How long operations that were under way at the end may take to be answered.
 const DRAIN: Duration = Duration::from_secs(10);
 /// How often progress is looked at and shown.
-pub(super) const GLANCE: Duration = Duration::from_millis(250);
+const GLANCE: Duration = Duration::from_millis(250);
 /// Owners that write each put, in a keyspace with the usual n.
 const OWNERS: u64 = 3;
+/// A fill that gets nothing done for this long is given up.
+const STUCK: Duration = Duration::from_secs(30);
+
+/// Puts every key once.
+pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> Result<(), Error> {
+    let load = Load::new(args, Plan::Fill);
+    load.set_phase(Phase::Measure);
+    let bar = (shell.progress)("filling", Some(args.keys));
+    let local = LocalSet::new();
+    local
+        .run_until(async {
+            let mut workers = spawn(&load, target, args);
+            let mut progressed = Instant::now();
+            while !matches!(tokio::time::timeout(GLANCE, workers.join_next()).await, Ok(None)) {
+                if load.completed() > bar.position() {
+                    progressed = Instant::now();
+                }
+                if progressed.elapsed() > STUCK {
+                    return Err(anyhow::anyhow!(
+                        "filling stopped at {} keys: {:?}",
+                        load.completed(),
+                        load.recorder().errors
+                    ));
+                }
+                bar.set_position(load.completed());
+            }
+            Ok(())
+        })
+        .await?;
+    bar.finish_and_clear();
+    let failed: u64 = load.recorder().errors.values().sum();
+    if failed > 0 {
+        (shell.remark)(&format!(
+            "note: {failed} of {} keys could not be filled: {:?}",
+            args.keys,
+            load.recorder().errors
+        ));
+    }
+    Ok(())
+}
 
 /// One warm-up, one measured window, one drain.
 pub(super) async fn measure(
-    client: &Client,
+    target: Target<'_>,
     servers: &[Process],
     args: &BenchArgs,
     bar: ProgressBar,
@@ -30,16 +70,17 @@ pub(super) async fn measure(
     let local = LocalSet::new();
     local
         .run_until(async {
-            let mut workers = spawn(&load, client, args);
+            let mut workers = spawn(&load, target, args);
             watch(&load, &bar, args.warmup).await;
-            let engines_before = report::engines(client).await;
+            let engines_before = engines(target).await;
+            let probe = args.probe.then(|| Probe::start(args)).transpose()?;
             load.set_phase(Phase::Measure);
             let (started, before) = (Instant::now(), cpu::Sample::take(servers));
             watch(&load, &bar, args.duration).await;
             let (elapsed, after) = (started.elapsed(), cpu::Sample::take(servers));
             let (in_window, puts) = (load.completed(), load.recorder().puts.len());
             load.set_phase(Phase::Drain);
-            let engines_after = report::engines(client).await;
+            let engines_after = engines(target).await;
             let drained = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
             workers.abort_all();
             if drained.is_err() {
@@ -47,10 +88,18 @@ pub(super) async fn measure(
             }
             let spent = after.since(&before, elapsed);
             let engines = engines_after.since(&engines_before, puts * OWNERS);
-            Report::new(args, &load.recorder(), in_window, elapsed, servers, &spent, engines)
+            let probe = probe.map(Probe::stop).transpose()?.as_ref().map(Latency::from);
+            Ok(Report { probe, ..Report::new(args, &load.recorder(), in_window, elapsed, servers, &spent, engines)? })
         })
         .await
         .inspect(|_| bar.finish_and_clear())
+}
+
+async fn engines(target: Target<'_>) -> Engines {
+    match target {
+        Target::Nodes(client) => report::engines(client).await,
+        Target::Other(..) => Engines::default(),
+    }
 }
 
 async fn watch(load: &Load, bar: &ProgressBar, duration: Duration) {

@@ -1,6 +1,6 @@
-//! The workers that put a load on the nodes.
+//! The workers that put a load on the servers.
 
-use crate::args::{BenchArgs, Link};
+use crate::args::{BenchArgs, Link, Other};
 use crate::load::Load;
 use crate::{session, unary};
 use mks_client::Client;
@@ -9,25 +9,50 @@ use tokio::task::JoinSet;
 /// A fill keeps at least this many operations under way: its latency does not matter.
 const FILL_CONCURRENCY_MIN: u32 = 256;
 
-/// Starts the workers that keep `concurrency` operations under way, spread evenly over the nodes.
-pub(super) fn spawn(load: &Load, client: &Client, args: &BenchArgs) -> JoinSet<()> {
+/// The servers that get a load.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target<'a> {
+    Nodes(&'a Client),
+    /// With its client addresses. The primary of Redis comes first.
+    Other(Other, &'a [String]),
+}
+
+/// Starts the workers that keep `concurrency` operations under way, spread evenly over the servers that take them.
+pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSet<()> {
     let filling = load.is_fill();
     let concurrency = if filling { args.concurrency.max(FILL_CONCURRENCY_MIN) } else { args.concurrency };
     let mut workers = JoinSet::new();
-    if args.client == Link::Ring {
-        workers.spawn_local(unary::run_library(load.clone(), client.clone(), concurrency));
-        return workers;
-    }
-    let nodes = u32::try_from(client.addresses().len()).unwrap_or(u32::MAX);
-    for (index, address) in (0..nodes).zip(client.addresses()) {
-        let (load, address, credentials) = (load.clone(), address.clone(), client.credentials().clone());
-        match concurrency / nodes + u32::from(index < concurrency % nodes) {
-            0 => {}
-            slots if args.client == Link::Unary => {
-                drop(workers.spawn_local(unary::run(load, address, credentials, slots)))
+    match target {
+        Target::Nodes(client) if args.client == Link::Ring => {
+            workers.spawn_local(unary::run_library(load.clone(), client.clone(), concurrency));
+        }
+        Target::Nodes(client) => {
+            for (address, slots) in shares(client.addresses(), concurrency) {
+                let (load, credentials) = (load.clone(), client.credentials().clone());
+                if args.client == Link::Unary {
+                    workers.spawn_local(unary::run(load, address, credentials, slots));
+                } else {
+                    workers.spawn_local(session::run(load, address, credentials, slots));
+                }
             }
-            slots => drop(workers.spawn_local(session::run(load, address, credentials, slots))),
+        }
+        Target::Other(Other::Etcd, addresses) => {
+            for (address, slots) in shares(addresses, concurrency) {
+                workers.spawn_local(unary::run_etcd(load.clone(), address, slots));
+            }
+        }
+        Target::Other(Other::Redis, addresses) => {
+            for _ in 0..concurrency {
+                workers.spawn_local(unary::run_redis(load.clone(), addresses[0].clone()));
+            }
         }
     }
     workers
+}
+
+/// The addresses that get operations, each with its number of them.
+fn shares(addresses: &[String], concurrency: u32) -> impl Iterator<Item = (String, u32)> {
+    let servers = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
+    let slots = (0..servers).map(move |index| concurrency / servers + u32::from(index < concurrency % servers));
+    addresses.iter().cloned().zip(slots).filter(|(_, slots)| *slots > 0)
 }

@@ -35,6 +35,22 @@ impl Op {
             Self::Get(_) => Kind::Get,
         }
     }
+
+    /// The operation for a store without keyspaces and options.
+    pub(super) fn into_operands(self) -> Operands {
+        let (key, value) = match self {
+            Self::Put(put) => (put.key, Some(put.value)),
+            Self::Get(get) => (get.key, None),
+        };
+        Operands { key: key.unwrap_or_default().partition_key, value }
+    }
+}
+
+/// A key, and for a put its value.
+#[derive(Debug)]
+pub(super) struct Operands {
+    pub(super) key: Bytes,
+    pub(super) value: Option<Bytes>,
 }
 
 /// Put or get.

@@ -5,6 +5,7 @@
 
 mod adapters;
 mod bad_input;
+mod bench;
 mod causal;
 mod checking;
 mod cli;

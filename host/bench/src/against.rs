@@ -1,0 +1,52 @@
+//! `--against`: the same load on other stores.
+
+use crate::args::{BenchArgs, Link, Other};
+use crate::report::Comparison;
+use crate::shell::{Error, Shell};
+use crate::window;
+use crate::workers::Target;
+use anyhow::anyhow;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The stores that were asked for, each once, with their versions. A missing one fails before anything is measured.
+pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(Other, String)>> {
+    let mut stores = args.against.clone();
+    stores.sort_unstable();
+    stores.dedup();
+    stores.into_iter().map(|store| Ok((store, store.version()?))).collect()
+}
+
+/// Measures one store after the other. SIGINT and SIGTERM stop their servers and remove their data.
+pub(super) async fn measure(
+    stores: Vec<(Other, String)>,
+    args: &BenchArgs,
+    shell: Shell,
+) -> Result<Vec<Comparison>, Error> {
+    let mut comparisons = Vec::new();
+    if stores.is_empty() {
+        return Ok(comparisons);
+    }
+    let listen = |kind| signal(kind).map_err(anyhow::Error::from);
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    for (store, version) in stores {
+        let measured = tokio::select! {
+            measured = one(store, version, args, shell) => Some(measured?),
+            _ = interrupt.recv() => None,
+            _ = terminate.recv() => None,
+        };
+        let stopped = || anyhow!("interrupted; the servers of {} were stopped, and their data removed", store.name());
+        comparisons.push(measured.ok_or_else(stopped)?);
+    }
+    Ok(comparisons)
+}
+
+async fn one(store: Other, version: String, args: &BenchArgs, shell: Shell) -> Result<Comparison, Error> {
+    let args = &BenchArgs { client: Link::Unary, ..args.clone() };
+    let servers = store.start(args).await?;
+    let target = Target::Other(store, &servers.addresses);
+    if args.fill {
+        window::fill(target, args, shell).await?;
+    }
+    let report = window::measure(target, &servers.processes(), args, (shell.progress)(store.name(), None)).await?;
+    Ok(Comparison { store: store.name(), version, guarantee: store.guarantee(args), report })
+}

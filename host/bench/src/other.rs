@@ -1,0 +1,59 @@
+//! Other stores that `--against` measures: three processes on loopback, and a client that sends one request per
+//! operation.
+//!
+//! The clients are a few lines each, on the same runtime and gRPC library as the client for nodes. So a difference in
+//! the figures comes from the servers.
+
+mod servers;
+pub(super) mod etcd;
+pub(super) mod redis;
+
+pub(super) use servers::Servers;
+
+use crate::args::{BenchArgs, Other};
+use mks_client::Durability;
+
+impl Other {
+    /// The name of the store in reports.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd",
+            Self::Redis => "redis",
+        }
+    }
+
+    /// The version of the installed server.
+    ///
+    /// # Errors
+    /// When it is not installed.
+    pub(super) fn version(self) -> anyhow::Result<String> {
+        match self {
+            Self::Etcd => servers::version(etcd::PROGRAM, "etcd-server"),
+            Self::Redis => servers::version(redis::PROGRAM, "redis-server"),
+        }
+    }
+
+    /// Starts three servers, and waits until they replicate.
+    pub(super) async fn start(self, args: &BenchArgs) -> anyhow::Result<Servers> {
+        let servers = Servers::new(self.name(), args.scratch()?);
+        match self {
+            Self::Etcd => etcd::start(servers, syncs(args)).await,
+            Self::Redis => redis::start(servers, syncs(args)).await,
+        }
+    }
+
+    /// What an answer of the store guarantees.
+    pub(super) fn guarantee(self, args: &BenchArgs) -> &'static str {
+        match (self, syncs(args)) {
+            (Self::Etcd, true) => "a put is on 2 of 3 disks; gets are linearizable",
+            (Self::Etcd, false) => "a put is on 2 of 3 members, without fsync; gets are linearizable",
+            (Self::Redis, true) => "a put is on the primary's disk and has reached 1 replica; gets read the primary",
+            (Self::Redis, false) => "a put has reached 1 replica, with an fsync each second; gets read the primary",
+        }
+    }
+}
+
+/// Whether a put waits for an fsync, as it does in a keyspace by default.
+fn syncs(args: &BenchArgs) -> bool {
+    args.durability != Some(Durability::Os)
+}

@@ -1,0 +1,100 @@
+//! etcd: three members, and the calls `Put` and `Range` of its gRPC API.
+
+use super::servers::{Servers, free_ports};
+use crate::load::Outcome;
+use crate::workload::{Op, Operands};
+use bytes::Bytes;
+use mks_client::{Channel, Credentials, connect};
+use std::process::Command;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Status};
+use tonic_prost::ProstCodec;
+
+pub(super) const PROGRAM: &str = "etcd";
+
+/// etcd keeps every version, and refuses puts at its quota. This is the largest one that its manual recommends.
+const QUOTA_BYTES: u64 = 8 << 30;
+
+/// The fields that `PutRequest` and `RangeRequest` use here. A range of one key has no second field.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Question {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    value: Bytes,
+}
+
+/// The field of `RangeResponse` that counts the keys found. `PutResponse` has none with this number.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Answer {
+    #[prost(int64, tag = "4")]
+    count: i64,
+}
+
+/// A connection to one member. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection(Grpc<Channel>);
+
+impl Connection {
+    pub(crate) async fn open(address: &str) -> Option<Self> {
+        let channel = connect(address, &Credentials::default()).await.ok()?;
+        Some(Self(Grpc::new(channel).max_decoding_message_size(usize::MAX)))
+    }
+
+    pub(crate) async fn call(&mut self, op: Op) -> Result<Outcome, Status> {
+        Ok(match op.into_operands() {
+            Operands { key, value: Some(value) } => {
+                self.ask("/etcdserverpb.KV/Put", Question { key, value }).await?;
+                Outcome::Done
+            }
+            Operands { key, value: None } => match self.count(key).await? {
+                0 => Outcome::Absent,
+                _ => Outcome::Done,
+            },
+        })
+    }
+
+    async fn count(&mut self, key: Bytes) -> Result<i64, Status> {
+        Ok(self.ask("/etcdserverpb.KV/Range", Question { key, value: Bytes::new() }).await?.count)
+    }
+
+    async fn ask(&mut self, method: &'static str, question: Question) -> Result<Answer, Status> {
+        self.0.ready().await.map_err(|_| Status::unavailable("the connection to etcd is closed"))?;
+        let answer = self.0.unary(Request::new(question), PathAndQuery::from_static(method), ProstCodec::default());
+        Ok(answer.await?.into_inner())
+    }
+}
+
+pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<Servers> {
+    let ports = free_ports::<6>()?;
+    let (client_ports, peer_ports) = ports.split_at(3);
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let members: Vec<String> = peer_ports.iter().map(|port| format!("m{port}={}", url(*port))).collect();
+    for (&client, &peer) in client_ports.iter().zip(peer_ports) {
+        let mut command = Command::new(PROGRAM);
+        // Such a variable could name the data directory or the members of a real cluster.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_")) {
+            command.env_remove(name);
+        }
+        command
+            .args(["--name", &format!("m{peer}"), "--data-dir", "data", "--initial-cluster", &members.join(",")])
+            .args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)])
+            .args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)])
+            .args(["--quota-backend-bytes", &QUOTA_BYTES.to_string()])
+            .args((!syncs).then_some("--unsafe-no-fsync"));
+        servers.spawn(&mut command, client)?;
+    }
+    servers.ready(all_read).await
+}
+
+/// A linearizable read needs a leader and a quorum.
+async fn all_read(addresses: &[String]) -> bool {
+    for address in addresses {
+        let Some(mut connection) = Connection::open(address).await else { return false };
+        if connection.count(Bytes::from_static(b"ready")).await.is_err() {
+            return false;
+        }
+    }
+    true
+}

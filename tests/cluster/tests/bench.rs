@@ -1,0 +1,81 @@
+//! `mks bench --against` with real servers of etcd and Redis.
+
+use mks_tests_cluster::{Cluster, mks_binary, mks_patiently, run, skipped};
+use serde_json::Value;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const LOAD: [&str; 8] = ["--keys", "200", "--concurrency", "6", "--warmup", "200ms", "--duration", "2s"];
+
+fn is_installed(test: &str) -> bool {
+    let missing = ["etcd", "redis-server"].into_iter().find(|program| run(program, &["--version"], b"").status != 0);
+    missing.inspect(|program| skipped(test, &format!("{program} is not installed"))).is_none()
+}
+
+fn is_empty(directory: &Path) -> bool {
+    std::fs::read_dir(directory).unwrap().next().is_none()
+}
+
+#[test]
+fn other_stores_get_the_same_load_and_leave_nothing_behind() {
+    if !is_installed("other_stores_get_the_same_load_and_leave_nothing_behind") {
+        return;
+    }
+    let cluster = Cluster::of(1);
+    let (address, scratch) = (cluster.addresses(), cluster.path("scratch"));
+    std::fs::create_dir(&scratch).unwrap();
+    let bench = |more: &[&str]| {
+        let common = ["--addr", &address, "bench", "--against", "redis,etcd", "--dir", scratch.to_str().unwrap()];
+        let output = mks_patiently(&[&common[..], &LOAD, more].concat());
+        assert_eq!(output.status, 0, "{output:?}");
+        assert!(is_empty(&scratch));
+        output
+    };
+
+    let report: Value = serde_json::from_slice(&bench(&["--json", "--fill", "--probe"]).stdout).unwrap();
+    let others = report["against"].as_array().unwrap();
+    assert_eq!(Vec::from_iter(others.iter().map(|other| &other["store"])), ["etcd", "redis"]);
+    for other in others {
+        for measured in ["put", "get", "probe"] {
+            assert!(other[measured]["count"].as_u64().unwrap() > 0, "{other}");
+        }
+        assert_eq!(other["absent"], 0, "every key was filled: {other}");
+        assert!(other["server_cpu_us_per_op"].as_f64().unwrap() > 0.0, "{other}");
+        let servers = other["servers"].as_array().unwrap();
+        assert_eq!(servers.len(), 3);
+        assert!(servers.iter().all(|server| !Path::new(&format!("/proc/{}", server["pid"])).exists()), "{other}");
+    }
+
+    let text = bench(&["--reads", "1", "--durability", "os"]).text();
+    assert!(text.contains("etcd: a put is on 2 of 3 members, without fsync"), "{text}");
+    assert_eq!(text.matches("gets found no value").count(), 2, "only the other stores start empty: {text}");
+}
+
+#[test]
+fn a_benchmark_that_is_stopped_stops_the_other_store() {
+    if !is_installed("a_benchmark_that_is_stopped_stops_the_other_store") {
+        return;
+    }
+    let cluster = Cluster::of(1);
+    let scratch = cluster.path("scratch");
+    std::fs::create_dir(&scratch).unwrap();
+    let mut bench = Command::new(mks_binary());
+    bench.args(["--addr", &cluster.addresses(), "bench", "--against", "redis"]).args(LOAD).arg("--dir").arg(&scratch);
+    let bench = bench.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let begun = Instant::now();
+    while is_empty(&scratch) && begun.elapsed() < Duration::from_secs(60) {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    assert_eq!(run("kill", &["-TERM", &bench.id().to_string()], b"").status, 0);
+    let ended = bench.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("the servers of redis were stopped"), "{ended:?}");
+    assert!(!ended.status.success() && is_empty(&scratch));
+}
+
+#[test]
+fn a_store_that_is_not_installed_is_named_before_anything_is_measured() {
+    let binary = mks_binary();
+    let output = run("env", &["PATH=/nowhere", binary.to_str().unwrap(), "bench", "--against", "etcd"], b"");
+    assert!(output.status != 0 && output.stderr.contains("in the package etcd-server"), "{output:?}");
+}
