@@ -19,7 +19,7 @@ use crate::id::{Dot, Key, KeyspaceId, Place};
 use crate::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use crate::mint::Mints;
 use crate::note;
-use crate::outline::{Outline, Outlines, Row};
+use crate::outline::{Outline, Row};
 use crate::port::{
     Batch, Change, Columns, DataTypes, Durability, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store,
     StoreError, Table, Verdict,
@@ -33,8 +33,11 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+mod outlines;
 mod typed;
 mod valued;
+
+pub use outlines::Outlines;
 
 /// Siblings of one key beyond which no client may add another. They pile up where writers do not say what they have
 /// seen, or a resolver fails. What other owners hold is taken all the same: two of them, each below the bound, may be
@@ -443,17 +446,13 @@ pub fn remembered(outlines: &dyn Outlines, key: &Key, partition_bits: u8) -> Opt
 /// What this owner holds of `key`. A digest that is remembered costs no disk.
 #[must_use]
 pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
-    if let Some(digest) =
-        (want == Want::Digest).then(|| remembered(ports.outlines, key, ports.partition_bits)).flatten()
-    {
-        return digest;
-    }
     let key = key.engine_key(ports.partition_bits);
-    match (read(ports.store, &key), want) {
-        (Ok(record), Want::Record) => ReadOutcome::Record(record),
-        (Ok(record), Want::Digest) => ReadOutcome::Digest(record.digest()),
-        (Err(refused), _) => ReadOutcome::Refused(refused),
-    }
+    let record = || read(ports.store, &key);
+    let found = match want {
+        Want::Record => record().map(ReadOutcome::Record),
+        Want::Digest => ports.outlines.digest(&key, &record).map(ReadOutcome::Digest),
+    };
+    found.unwrap_or_else(ReadOutcome::Refused)
 }
 
 fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {

@@ -203,7 +203,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         ports.digests.settle(done.is_ok());
         done?;
         // What is remembered may be what the disk no longer holds.
-        ports.outlines.forget_under(&first.to_be_bytes());
+        ports.outlines.clear();
     }
     for key in &checked.damaged {
         ports.outlines.forget(key);

@@ -6,13 +6,13 @@ use crate::digest::{DigestTable, HoldsDigests, recompute};
 use crate::event::{HintId, JobId, WriteJob};
 use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::mint::Mints;
-use crate::outline::{Outline, OutlineTable, Outlines};
+use crate::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
 use crate::port::{
     Batch, Change, Columns, DataTypes, Durability, FreeSpace, Merged, NewState, Policy, Read, Resolve, ResolveError,
     ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
 };
 use crate::record::Record;
-use crate::replica::Ports;
+use crate::replica::{Outlines, Ports};
 use crate::ring::{Candidate, Ring};
 use crate::time::Hlc;
 use crate::version::{Version, value_digest};
@@ -68,25 +68,28 @@ struct Platter {
     outlines: Option<OutlineTable>,
 }
 
+fn fingerprint(key: &[u8]) -> Fingerprint {
+    Fingerprint::of(&[0; 16], key)
+}
+
 impl Outlines for Disk {
     fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.platter().outlines.as_ref().and_then(|table| table.get(key)).cloned()
+        self.platter().outlines.as_ref()?.get(fingerprint(key))
     }
 
     fn put(&self, key: &[u8], outline: Outline) {
-        self.platter().outlines.get_or_insert_with(|| OutlineTable::new(1)).put(key, outline);
+        let mut platter = self.platter();
+        platter.outlines.get_or_insert_with(|| OutlineTable::new(4 * OUTLINE_BYTES)).put(fingerprint(key), outline);
     }
 
     fn forget(&self, key: &[u8]) {
         if let Some(table) = &mut self.platter().outlines {
-            table.forget(key);
+            table.forget(fingerprint(key));
         }
     }
 
-    fn forget_under(&self, prefix: &[u8]) {
-        if let Some(table) = &mut self.platter().outlines {
-            table.forget_under(prefix);
-        }
+    fn clear(&self) {
+        self.platter().outlines = None;
     }
 }
 

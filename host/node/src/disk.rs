@@ -8,9 +8,12 @@
 //! types on the writer's thread, between the record that it reads and the one that it writes, and what is asked for
 //! readers, questions to data types and siblings to be merged, on a thread of its own.
 
+mod outlines;
 mod scrub;
 mod turns;
 mod writer;
+
+pub use outlines::{OutlineUsage, SharedOutlines};
 
 use crate::event::Event;
 use crate::metrics::Metrics;
@@ -26,14 +29,13 @@ use mks_logic::list;
 use mks_logic::message::{PageOutcome, ReadOutcome, Refused, Want};
 use mks_logic::mint::Mints;
 use mks_logic::moves;
-use mks_logic::outline::{Outline, OutlineTable, Outlines};
 use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
-use mks_logic::replica::{self, Ports};
+use mks_logic::replica::{self, Outlines, Ports};
 use mks_logic::sync;
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -389,40 +391,6 @@ fn look_jobs(parts: &DiskParts, queue: &Receiver<Look>) {
         if !goes_on {
             return;
         }
-    }
-}
-
-/// [`OutlineTable`], shared between the threads. The lock is never held across a disk access.
-#[derive(Debug)]
-pub struct SharedOutlines(Mutex<OutlineTable>);
-
-impl SharedOutlines {
-    /// Room for 2^bits outlines.
-    #[must_use]
-    pub fn new(bits: u8) -> Self {
-        Self(Mutex::new(OutlineTable::new(bits)))
-    }
-
-    fn table(&self) -> MutexGuard<'_, OutlineTable> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Outlines for SharedOutlines {
-    fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.table().get(key).cloned()
-    }
-
-    fn put(&self, key: &[u8], outline: Outline) {
-        self.table().put(key, outline);
-    }
-
-    fn forget(&self, key: &[u8]) {
-        self.table().forget(key);
-    }
-
-    fn forget_under(&self, prefix: &[u8]) {
-        self.table().forget_under(prefix);
     }
 }
 

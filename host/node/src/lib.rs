@@ -4,6 +4,7 @@
 
 pub mod clock;
 mod priority;
+pub mod memory;
 pub mod cursor;
 pub mod items;
 pub mod keys;

@@ -3,6 +3,7 @@
 mod diagnosis;
 mod disk;
 mod gauges;
+mod memory;
 mod nodes;
 mod plugins;
 mod ready;
@@ -29,6 +30,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));
     warnings.extend(disk::warnings(handle));
+    warnings.extend(memory::warning(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(seals::stuck(handle, &state));
     warnings.sort_by_key(|warning| Reverse(warning.severity));

@@ -65,6 +65,7 @@ codes! {
     DiskLow = "DISK_LOW", Act, Node;
     DiskFull = "DISK_FULL", Critical, Node;
     ShadowEngine = "SHADOW_ENGINE", Act, Node;
+    MemoryOverLimit = "MEMORY_OVER_LIMIT", Act, Node;
     NodeNotAccepted = "NODE_NOT_ACCEPTED", Act, Cluster;
     WeightTooSmall = "WEIGHT_TOO_SMALL", Act, Cluster;
     Moving = "MOVING", Note, Cluster;

@@ -10,12 +10,12 @@ use mks_logic::event::{JobId, WriteJob};
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::message::WriteOutcome;
 use mks_logic::mint::Mints;
-use mks_logic::outline::{Outline, OutlineTable, Outlines};
+use mks_logic::outline::{Fingerprint, Outline, OutlineTable};
 use mks_logic::port::{
     Batch, Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role,
     Siblings, Store, TypeError, Verdict,
 };
-use mks_logic::replica::{Ports, absorb};
+use mks_logic::replica::{Outlines, Ports, absorb};
 use mks_logic::time::Hlc;
 use mks_logic::version::{Version, value_digest};
 use mks_store::{BUILT, Engine, Options, open};
@@ -92,21 +92,25 @@ impl Remembered {
     }
 }
 
+fn fingerprint(key: &[u8]) -> Fingerprint {
+    Fingerprint::of(&[0; 16], key)
+}
+
 impl Outlines for Remembered {
     fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.table(|table| table.get(key).cloned())
+        self.table(|table| table.get(fingerprint(key)))
     }
 
     fn put(&self, key: &[u8], outline: Outline) {
-        self.table(|table| table.put(key, outline));
+        self.table(|table| table.put(fingerprint(key), outline));
     }
 
     fn forget(&self, key: &[u8]) {
-        self.table(|table| table.forget(key));
+        self.table(|table| table.forget(fingerprint(key)));
     }
 
-    fn forget_under(&self, prefix: &[u8]) {
-        self.table(|table| table.forget_under(prefix));
+    fn clear(&self) {
+        self.table(OutlineTable::clear);
     }
 }
 
@@ -197,7 +201,7 @@ impl Side {
         } else {
             Box::new(Nothing)
         };
-        let outlines = Remembered(Mutex::new(OutlineTable::new(17)));
+        let outlines = Remembered(Mutex::new(OutlineTable::new(32 << 20)));
         Self { store, digests, outlines, rounds: Vec::new(), _directory: directory }
     }
 

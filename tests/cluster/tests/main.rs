@@ -27,6 +27,7 @@ mod http;
 mod kills;
 mod languages;
 mod members;
+mod memory;
 mod mending;
 mod merging;
 mod moving;

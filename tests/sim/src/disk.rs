@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use mks_logic::event::HintId;
-use mks_logic::outline::{Outline, OutlineTable, Outlines};
+use mks_logic::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::record::Record;
+use mks_logic::replica::Outlines;
 use mks_logic::scrub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Few slots (2^bits), so that keys push each other out.
-const OUTLINE_BITS: u8 = 2;
+/// Room for a few outlines, so that keys evict each other.
+const OUTLINES_BYTES: usize = 6 * OUTLINE_BYTES;
 
 /// What is wrong with a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -210,7 +211,7 @@ impl Disk {
     /// The digest that the process remembers of a record.
     #[must_use]
     pub fn remembered(&self, key: &[u8]) -> Option<u64> {
-        self.platter().outlines.as_ref()?.get(key).map(|outline| outline.digest)
+        Outlines::get(self, key).map(|outline| outline.digest)
     }
 }
 
@@ -219,25 +220,28 @@ fn decoded(bytes: Option<Bytes>) -> Record {
     Record::decode(&bytes.unwrap_or_default()).unwrap_or_default()
 }
 
+fn fingerprint(key: &[u8]) -> Fingerprint {
+    Fingerprint::of(&[0; 16], key)
+}
+
 impl Outlines for Disk {
     fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.platter().outlines.as_ref().and_then(|table| table.get(key)).cloned()
+        self.platter().outlines.as_ref()?.get(fingerprint(key))
     }
 
     fn put(&self, key: &[u8], outline: Outline) {
-        self.platter().outlines.get_or_insert_with(|| OutlineTable::new(OUTLINE_BITS)).put(key, outline);
+        let mut platter = self.platter();
+        platter.outlines.get_or_insert_with(|| OutlineTable::new(OUTLINES_BYTES)).put(fingerprint(key), outline);
     }
 
     fn forget(&self, key: &[u8]) {
         if let Some(table) = &mut self.platter().outlines {
-            table.forget(key);
+            table.forget(fingerprint(key));
         }
     }
 
-    fn forget_under(&self, prefix: &[u8]) {
-        if let Some(table) = &mut self.platter().outlines {
-            table.forget_under(prefix);
-        }
+    fn clear(&self) {
+        self.platter().outlines = None;
     }
 }
 

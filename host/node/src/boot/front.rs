@@ -3,10 +3,12 @@
 
 use super::{CALLS_MAX, OPERATORS_MAX};
 use crate::config::Config;
+use crate::disk::SharedOutlines;
 use crate::epoch_log::{EpochLog, LogStatus, ProposeError};
 use crate::handle::{Call, Handle, OperatorCall, PumpView, Site};
 use crate::keys::ClusterKeys;
 use crate::lifecycle::Lifecycle;
+use crate::memory::Budget;
 use crate::metrics::{Metrics, disk_faults, shadow_samples};
 use crate::net::{Intake, Stopping};
 use crate::pace::Scans;
@@ -63,6 +65,8 @@ pub(super) struct Basics {
     pub(super) plugins: Arc<Plugins>,
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) tracer: Option<Tracer>,
+    pub(super) budget: Budget,
+    pub(super) outlines: Arc<SharedOutlines>,
 }
 
 /// The surfaces, and what they see of the node.
@@ -76,7 +80,7 @@ pub(super) struct Front {
 impl Front {
     /// Serves from now on.
     pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, Asked) {
-        let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, .. } = basics;
+        let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
         let (operators, operator_queue) = mpsc::channel(OPERATORS_MAX);
         let builtin = Sandbox::builtin_code().into_iter().map(|(name, hash, role)| (name.to_owned(), hash, role));
@@ -96,13 +100,14 @@ impl Front {
             serves_metrics: config.metrics.enabled,
             http_origins: Arc::new(config.listen.http_origins.clone()),
             scans: Scans::new(&config.limits),
-            intake: Intake::within(&config.limits),
+            intake: Intake::new(budget.intake),
             epoch_log: Arc::clone(&log) as Arc<dyn EpochLog>,
             state,
             view,
             site: Arc::new(Site {
                 data_dir: std::path::absolute(&config.node.data_dir).unwrap_or_default(),
                 start_command: config.cluster.start_command.clone(),
+                memory_bytes_max: budget.limit,
             }),
             reports: Arc::new(PeerWire::new(trust.clone())),
             tracer: tracer.clone(),

@@ -5,6 +5,7 @@
 //! clients first; then the pump, so that what was answered is written; then the epoch log.
 
 mod front;
+mod memory;
 mod reload;
 mod signals;
 mod storage;
@@ -12,7 +13,7 @@ mod supervisor;
 
 use crate::clock::{NodeClock, wall_ms};
 use crate::config::{Config, JoinPolicy};
-use crate::disk::{Disk, DiskParts, SharedDigests, SharedOutlines};
+use crate::disk::{Disk, DiskParts, SharedDigests};
 use crate::epoch_log::storage::PatientStore;
 use crate::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
 use crate::event::Event;
@@ -62,8 +63,6 @@ const EVENTS_MAX: usize = 4_096;
 const OPENING_SAID: Duration = Duration::from_secs(5);
 /// Threads that read the disk.
 const READERS: usize = 1;
-/// 2^17 outlines: 1 MiB to begin with, about 25 MiB when all of them are taken.
-const OUTLINE_BITS: u8 = 17;
 
 /// The cluster does not take this data directory back, whenever the node starts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,13 +81,14 @@ pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
     let (stop_signals, other_signals) = (StopSignals::listen()?, OtherSignals::listen()?);
     let _lock = lock(&config.node.data_dir)?;
-    let (supervisor, basics) = (Supervisor::connect()?, basics(&config)?);
+    let (supervisor, basics) = (Supervisor::connect()?, basics(&config, &mut tasks)?);
     let Basics { security, lifecycle, tracer, .. } = &basics;
     let (security, tracer, drain) = (Arc::clone(security), tracer.clone(), Duration::from_millis(config.node.drain_ms));
     tasks.spawn(stop_signals.serve(stop.clone(), drain, Arc::clone(lifecycle), supervisor.clone()));
     let reloads = (config.clone(), reload);
     tasks.spawn(other_signals.serve(reloads, Arc::clone(&security), Arc::clone(lifecycle), supervisor.clone()));
     tasks.spawn(Arc::clone(&security).watch_files());
+    let config = memory::fitted(config, &basics.budget);
     let ended = start(config, basics, supervisor, stop, &mut tasks).await;
     tasks.shutdown().await;
     security.close().await;
@@ -98,7 +98,7 @@ pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     ended
 }
 
-fn basics(config: &Config) -> anyhow::Result<Basics> {
+fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
     let me = config.node.id;
     let key = ClusterKeys { own: *config.cluster_key()?.bytes(), second: config.second_key()? };
     let security = Security::open(me, config.security_settings(), &key)?;
@@ -106,7 +106,9 @@ fn basics(config: &Config) -> anyhow::Result<Basics> {
     let (sandbox, plugins) = storage::sandbox(config, &metrics)?;
     let tracer = config.traces.endpoint.as_deref().map(|endpoint| Tracer::new(endpoint, me)).transpose();
     let tracer = tracer.context("can't use traces.endpoint")?;
-    Ok(Basics { key, security, trust, metrics, sandbox, plugins, lifecycle: Arc::default(), tracer })
+    let budget = config.memory_budget();
+    let outlines = memory::outlines(&budget, &metrics, tasks)?;
+    Ok(Basics { key, security, trust, metrics, sandbox, plugins, lifecycle: Arc::default(), tracer, budget, outlines })
 }
 
 /// Opens the ports, the store and the epoch log, and serves.
@@ -289,7 +291,7 @@ impl Booted {
             types: Arc::clone(&self.basics.sandbox) as _,
             partition_bits: state.partition_bits,
             metrics: Arc::clone(&self.basics.metrics),
-            outlines: Arc::new(SharedOutlines::new(OUTLINE_BITS)),
+            outlines: Arc::clone(&self.basics.outlines) as _,
             digests: Arc::clone(&digests) as _,
             mints: Arc::default(),
             shadows: Arc::clone(self.basics.plugins.shadows()),
@@ -316,6 +318,7 @@ impl Booted {
                 metrics: Arc::clone(&self.basics.metrics),
                 events,
                 clock: NodeClock::new(self.config.node.test_clock_offset_ms),
+                outbox_bytes_max: self.basics.budget.outbox,
             },
             metrics: Arc::clone(&self.basics.metrics),
             tracer: handle.tracer.clone(),

@@ -25,6 +25,7 @@ impl Config {
     pub(super) fn complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
         self.check_node(&mut out);
+        self.check_memory(&mut out);
         self.check_listen(&mut out);
         self.check_cluster(&mut out);
         self.check_security(&mut out);

@@ -7,6 +7,7 @@ mod adapter;
 mod address;
 mod check;
 mod files;
+mod memory;
 mod secret;
 mod security;
 mod source;
@@ -76,6 +77,8 @@ pub struct Node {
     /// Threads that serve requests. One is fastest where several nodes share few cores (docs/design/architecture.md,
     /// Threads).
     pub workers: usize,
+    /// Limit of the resident memory of the process, bytes. Zero: none. See [`crate::memory`].
+    pub memory_bytes_max: u64,
     /// How long the node serves on after SIGTERM while it is no longer ready, milliseconds.
     pub drain_ms: u64,
     /// Added to the wall clock, milliseconds. For tests of skewed clocks only.
@@ -90,6 +93,7 @@ impl Default for Node {
             zone: String::new(),
             weight: 100,
             workers: 1,
+            memory_bytes_max: 0,
             drain_ms: 0,
             test_clock_offset_ms: 0,
         }

@@ -190,6 +190,19 @@ fn everything_that_is_missing_is_said_at_once() {
 }
 
 #[test]
+fn a_memory_limit_lowers_the_engine_and_one_that_is_too_small_is_refused() {
+    let limited = |bytes: &str, batch: &str| {
+        load(MINIMUM, &[("MKS_NODE__MEMORY_BYTES_MAX", bytes), ("MKS_LIMITS__BATCH_BYTES_MAX", batch)], &[])
+    };
+    assert_eq!(limited("0", "16777216").unwrap().memory_budget().engine, 256 << 20);
+    assert!(limited("268435456", "16777216").unwrap().memory_budget().engine < 128 << 20);
+    let error = limited("512", "16777216").unwrap_err().to_string();
+    assert!(error.contains("node.memory_bytes_max is 512 bytes, the least is 268435456"), "{error}");
+    let error = limited("268435456", "100000000").unwrap_err().to_string();
+    assert!(error.contains("less than 16 times limits.batch_bytes_max"), "{error}");
+}
+
+#[test]
 fn a_file_that_is_not_there_is_named() {
     let sources = Sources { file: Some("/nowhere/mks.toml".into()), ..Sources::default() };
     let error = Config::load(&sources).unwrap_err().to_string();

@@ -4,7 +4,6 @@
 use crate::fault::{Fault, Reason};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-use mks_logic::limits::Limits;
 use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,9 +15,6 @@ use tokio::time::{Sleep, sleep};
 /// For a request that has brought no more than this there is as much room again: the usual ones go on while large ones
 /// are refused.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// Room that there is at least, and the largest batches for which there is room at once.
-const ROOM_BYTES: usize = 256 << 20;
-const ROOM_BATCHES: usize = 4;
 /// Somebody who waits for a timer is woken sooner than this.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
@@ -39,12 +35,6 @@ impl Intake {
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let (bytes, unread, connections) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicU64::new(0));
         Arc::new(Self { bytes_max, bytes, unread, connections })
-    }
-
-    /// Room for a few of the largest requests that `limits` allow, and for many others.
-    #[must_use]
-    pub fn within(limits: &Limits) -> Arc<Self> {
-        Self::new(ROOM_BYTES.max(limits.batch_bytes_max.saturating_mul(ROOM_BATCHES)))
     }
 }
 

@@ -26,8 +26,6 @@ const FRAME_MESSAGES_MAX: usize = 256;
 const FRAME_BYTES: usize = 1 << 20;
 /// Messages that wait for one peer at most; what is beyond is dropped, like anything on a network.
 const OUTBOX_MESSAGES_MAX: usize = 65_536;
-/// Bytes of values that wait for one peer at most.
-const OUTBOX_BYTES_MAX: usize = 128 << 20;
 /// How often a frame is sent when there is nothing to say: it carries the clock, and shows that the peer is there.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// How often the log says why a peer can't be reached, such as a certificate that it refuses.
@@ -46,6 +44,8 @@ pub struct LinkParts {
     pub events: mpsc::Sender<Event>,
     /// Stamps our frames.
     pub clock: Arc<NodeClock>,
+    /// Bytes of values that wait for one peer at most. A single message may be larger.
+    pub outbox_bytes_max: usize,
 }
 
 /// The outbox of one peer, and the task that empties it. Dropping it ends the stream.
@@ -54,6 +54,7 @@ pub struct Link {
     address: String,
     outbox: mpsc::UnboundedSender<Queued>,
     load: Arc<Load>,
+    bytes_max: usize,
     task: JoinHandle<()>,
 }
 
@@ -78,9 +79,9 @@ impl Link {
     #[must_use]
     pub fn start(peer: NodeId, address: String, parts: LinkParts) -> Self {
         let (outbox, queue) = mpsc::unbounded_channel();
-        let load = Arc::new(Load::default());
+        let (load, bytes_max) = (Arc::new(Load::default()), parts.outbox_bytes_max);
         let task = tokio::spawn(keep(peer, address.clone(), parts, queue, Arc::clone(&load)));
-        Self { address, outbox, load, task }
+        Self { address, outbox, load, bytes_max, task }
     }
 
     /// Where the peer was when the link was started.
@@ -103,8 +104,9 @@ impl Link {
             );
             return false;
         }
-        let full = self.load.messages.load(Ordering::Relaxed) >= OUTBOX_MESSAGES_MAX
-            || self.load.bytes.load(Ordering::Relaxed) + bytes > OUTBOX_BYTES_MAX;
+        let waiting = self.load.messages.load(Ordering::Relaxed);
+        let full = waiting >= OUTBOX_MESSAGES_MAX
+            || (waiting > 0 && self.load.bytes.load(Ordering::Relaxed) + bytes > self.bytes_max);
         if full {
             return false;
         }
@@ -307,7 +309,8 @@ mod tests {
         let (events, _events) = mpsc::channel(1);
         let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
         // Nobody listens there; what is sent waits.
-        let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), LinkParts { trust, metrics, events, clock });
+        let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };
+        let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
         let viewed = |bytes: usize| {
             let answer = Some(vec![0; bytes].into());
             Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer }) }

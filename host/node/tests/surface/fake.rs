@@ -143,11 +143,15 @@ impl FakeNode {
             serves_metrics: true,
             http_origins: Arc::default(),
             scans: Scans::new(&Limits::default()),
-            intake: Intake::within(&Limits::default()),
+            intake: Intake::new(256 << 20),
             epoch_log: log.clone(),
             state: shown,
             view: Arc::new(ArcSwap::from_pointee(view)),
-            site: Arc::new(Site { data_dir: "/my disk".into(), start_command: "start {node}".into() }),
+            site: Arc::new(Site {
+                data_dir: "/my disk".into(),
+                start_command: "start {node}".into(),
+                memory_bytes_max: None,
+            }),
             reports: Arc::new(OtherNodes),
             tracer: None,
             builtin: Arc::new(vec![

@@ -1,0 +1,71 @@
+//! Applies the memory budget at the start, and keeps the cache of outlines within it.
+
+use crate::config::Config;
+use crate::disk::SharedOutlines;
+use crate::memory::Budget;
+use crate::metrics::{Metrics, Sample, SampleKind, resident_bytes};
+use anyhow::Context as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinSet, spawn_blocking};
+
+/// The allocator returns freed memory after a second. A shorter period would evict twice for the same excess.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The settings that the node runs with.
+pub(super) fn fitted(mut config: Config, budget: &Budget) -> Config {
+    if let Some(limit) = budget.limit {
+        tracing::info!(
+            limit_mib = limit >> 20,
+            engine_mib = budget.engine >> 20,
+            operations_mib = budget.limits.operations_bytes_max >> 20,
+            "caches and queues are sized for node.memory_bytes_max"
+        );
+    }
+    config.storage.memory_bytes = budget.engine;
+    config.limits = budget.limits.clone();
+    config
+}
+
+/// Creates the cache of outlines, with its metrics. Under a limit, a task resizes it.
+pub(super) fn outlines(
+    budget: &Budget,
+    metrics: &Metrics,
+    tasks: &mut JoinSet<()>,
+) -> anyhow::Result<Arc<SharedOutlines>> {
+    let outlines = SharedOutlines::new(budget.outlines_now(0, resident_bytes()));
+    let outlines = Arc::new(outlines.context("can't get random numbers from the system")?);
+    let (seen, bytes_max) = (Arc::clone(&outlines), budget.outlines);
+    metrics.register(Box::new(move || samples(&seen, bytes_max)));
+    if budget.limit.is_some() {
+        tasks.spawn(keep_within(Arc::new(budget.clone()), Arc::clone(&outlines)));
+    }
+    Ok(outlines)
+}
+
+async fn keep_within(budget: Arc<Budget>, outlines: Arc<SharedOutlines>) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let (budget, outlines) = (Arc::clone(&budget), Arc::clone(&outlines));
+        let resize = move || outlines.resize(budget.outlines_now(outlines.usage().bytes, resident_bytes()));
+        if spawn_blocking(resize).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn samples(outlines: &SharedOutlines, bytes_max: u64) -> Vec<Sample> {
+    let gauge = |name: &'static str, help: &'static str, value: u64| Sample {
+        name: name.into(),
+        help: help.into(),
+        kind: SampleKind::Gauge,
+        labels: Vec::new(),
+        value: value as f64,
+    };
+    let usage = outlines.usage();
+    vec![
+        gauge("outline_cache_keys", "Keys whose metadata is in memory, so that a write needs no read", usage.keys),
+        gauge("outline_cache_bytes", "Memory that their metadata takes, bytes", usage.bytes),
+        gauge("outline_cache_max_bytes", "Memory that it may take at most, bytes", bytes_max),
+    ]
+}

@@ -1,0 +1,36 @@
+//! `node.memory_bytes_max`, and the settings that it lowers.
+
+use super::Config;
+use super::check::Complaint;
+use crate::memory::{Budget, LIMIT_BYTES_MIN, machine_bytes};
+
+/// A batch is in memory several times on its way through a node, beside all else.
+const BATCHES_IN_LIMIT: u64 = 16;
+
+impl Config {
+    /// The memory of each part of a node with these settings, on this machine.
+    #[must_use]
+    pub fn memory_budget(&self) -> Budget {
+        let unlimited = Budget::unlimited(self.storage.memory_bytes, &self.limits, machine_bytes());
+        match self.node.memory_bytes_max {
+            0 => unlimited,
+            limit => unlimited.within(limit, 1 + u64::from(self.storage.shadow.is_some())),
+        }
+    }
+
+    pub(super) fn check_memory(&self, out: &mut Vec<Complaint>) {
+        let (limit, batch) = (self.node.memory_bytes_max, self.limits.batch_bytes_max as u64);
+        let reason = match limit {
+            0 => return,
+            1..LIMIT_BYTES_MIN => {
+                format!("is {limit} bytes, the least is {LIMIT_BYTES_MIN} (256 MiB); 0 sets no limit")
+            }
+            _ if limit / BATCHES_IN_LIMIT < batch => format!(
+                "is {limit}, less than {BATCHES_IN_LIMIT} times limits.batch_bytes_max ({batch}); raise the first or \
+                 lower the second"
+            ),
+            _ => return,
+        };
+        out.push((&["node.memory_bytes_max", "limits.batch_bytes_max"], reason));
+    }
+}

@@ -1,0 +1,137 @@
+//! How a node divides its memory: `node.memory_bytes_max`.
+//!
+//! The limit sizes every cache and queue that grows with the load. The cache of outlines comes last. It gets what the
+//! others leave, and shrinks when the process nears the limit all the same.
+
+mod machine;
+
+pub use machine::machine_bytes;
+
+use mks_logic::limits::Limits;
+
+const MIB: u64 = 1 << 20;
+
+/// The smallest limit, bytes.
+pub const LIMIT_BYTES_MIN: u64 = 256 * MIB;
+/// What an idle node needs with its code, threads and digests, bytes.
+const BASE_BYTES: u64 = 96 * MIB;
+/// Without a limit, outlines get this part of the machine's memory, and at least this minimum.
+const OUTLINE_PARTS_OF_MACHINE: u64 = 16;
+const OUTLINE_BYTES_MIN: u64 = 32 * MIB;
+/// Without a limit: bytes of requests that are arriving, and of messages that wait for one other node.
+const INTAKE_BYTES: usize = 256 << 20;
+const OUTBOX_BYTES: usize = 128 << 20;
+/// Without a limit, this number of the largest batches can arrive at once.
+const INTAKE_BATCHES: usize = 4;
+
+/// The memory that each part of a node may use, bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// The whole process. `None`: there is no limit.
+    pub limit: Option<u64>,
+    /// Block cache and write buffers of each storage engine.
+    pub engine: u64,
+    /// The cache of outlines.
+    pub outlines: u64,
+    /// Requests that are arriving; and as much again for answers that clients have not read.
+    pub intake: usize,
+    /// Messages that wait for one other node.
+    pub outbox: usize,
+    /// The configured limits, with the sizes of queues lowered to fit.
+    pub limits: Limits,
+}
+
+impl Budget {
+    /// The budget of a node without a limit.
+    #[must_use]
+    pub fn unlimited(engine: u64, limits: &Limits, machine_bytes: u64) -> Self {
+        Self {
+            limit: None,
+            engine,
+            outlines: (machine_bytes / OUTLINE_PARTS_OF_MACHINE).max(OUTLINE_BYTES_MIN),
+            intake: INTAKE_BYTES.max(limits.batch_bytes_max.saturating_mul(INTAKE_BATCHES)),
+            outbox: OUTBOX_BYTES,
+            limits: limits.clone(),
+        }
+    }
+
+    /// The same within a limit, for a node with this number of engines. Only the outlines may get more than before.
+    ///
+    /// Beyond the base, engines get two fifths at most, and each of the large queues a sixteenth. The queues are seldom
+    /// full together, so the outlines get the rest and give way.
+    #[must_use]
+    pub fn within(self, limit: u64, engines: u64) -> Self {
+        let usable = limit.saturating_sub(BASE_BYTES);
+        let engine = self.engine.min(usable / 5 * 2 / engines);
+        let queue = usize::try_from(usable / 16).unwrap_or(usize::MAX);
+        // The largest request must always fit, with its keys and framing.
+        let requests = queue.max(self.limits.batch_bytes_max.saturating_add(self.limits.batch_bytes_max / 4));
+        let limits = Limits {
+            operations_bytes_max: self.limits.operations_bytes_max.min(requests),
+            lingering_bytes_max: self.limits.lingering_bytes_max.min(queue / 2),
+            repairs_bytes_max: self.limits.repairs_bytes_max.min(queue / 2),
+            change_log_bytes_max: self.limits.change_log_bytes_max.min(queue / 2),
+            ..self.limits
+        };
+        Self {
+            limit: Some(limit),
+            engine,
+            outlines: usable - engine * engines,
+            intake: self.intake.min(requests),
+            outbox: self.outbox.min(requests),
+            limits,
+        }
+    }
+
+    /// What the outlines may use now, given what they and the whole process use.
+    ///
+    /// The process aims at three quarters of its limit. The rest is for bursts, and for memory that the allocator has
+    /// not returned yet.
+    #[must_use]
+    pub fn outlines_now(&self, outline_bytes: u64, resident_bytes: u64) -> u64 {
+        let room = |limit: u64| (outline_bytes + limit / 4 * 3).saturating_sub(resident_bytes);
+        self.limit.map_or(u64::MAX, room).min(self.outlines)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unlimited() -> Budget {
+        Budget::unlimited(256 * MIB, &Limits::default(), 16_384 * MIB)
+    }
+
+    #[test]
+    fn without_a_limit_the_settings_hold_and_the_machine_sizes_the_outlines() {
+        let budget = unlimited();
+        assert_eq!((budget.engine, budget.outlines, &budget.limits), (256 * MIB, 1_024 * MIB, &Limits::default()));
+        assert_eq!(budget.outlines_now(0, u64::MAX), 1_024 * MIB);
+        assert_eq!(Budget::unlimited(MIB, &Limits::default(), 0).outlines, 32 * MIB);
+    }
+
+    #[test]
+    fn a_small_limit_shrinks_the_engines_and_still_admits_the_largest_batch() {
+        let budget = unlimited().within(LIMIT_BYTES_MIN, 1);
+        assert_eq!((budget.engine, budget.outlines), (64 * MIB, 96 * MIB));
+        assert_eq!(unlimited().within(LIMIT_BYTES_MIN, 2).engine, 32 * MIB);
+        for room in [budget.intake, budget.outbox, budget.limits.operations_bytes_max] {
+            assert_eq!(room, 20 << 20);
+        }
+    }
+
+    #[test]
+    fn a_large_limit_goes_to_the_outlines_and_raises_no_setting() {
+        let budget = unlimited().within(65_536 * MIB, 1);
+        assert_eq!(budget, Budget { limit: Some(65_536 * MIB), outlines: (65_536 - 96 - 256) * MIB, ..unlimited() });
+    }
+
+    #[test]
+    fn the_outlines_give_way_when_the_process_nears_its_limit() {
+        let budget = unlimited().within(1_000 * MIB, 1);
+        assert_eq!(budget.outlines_now(0, 60 * MIB), budget.outlines);
+        assert_eq!(budget.outlines_now(300 * MIB, 700 * MIB), 350 * MIB);
+        assert_eq!(budget.outlines_now(300 * MIB, 850 * MIB), 200 * MIB);
+        assert_eq!(budget.outlines_now(300 * MIB, 2_000 * MIB), 0);
+    }
+}

@@ -1,0 +1,18 @@
+//! The warning about a process that is larger than its limit.
+
+use crate::handle::Handle;
+use crate::metrics::resident_bytes;
+use crate::warning::{Code, Warning};
+
+pub(super) fn warning(handle: &Handle) -> Option<Warning> {
+    let (limit, resident) = (handle.site.memory_bytes_max?, resident_bytes());
+    (resident > limit).then(|| {
+        let text = format!(
+            "this node uses {} MiB of memory, more than node.memory_bytes_max ({} MiB). Plugins, many keyspaces or \
+             many connections can cause that. Raise the limit, or lower storage.memory_bytes",
+            resident >> 20,
+            limit >> 20
+        );
+        Code::MemoryOverLimit.warn(text, "mks plugin list")
+    })
+}

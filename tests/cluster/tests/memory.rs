@@ -1,0 +1,46 @@
+//! `node.memory_bytes_max` and the cache of outlines, in real processes.
+
+use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_patiently};
+
+const LIMIT: u64 = 320 << 20;
+
+/// The most memory that a node has had so far.
+fn peak_bytes(node: &Node) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+}
+
+/// The store was created with the default, so its memtables are larger than the limit allows.
+#[test]
+fn a_node_with_more_data_than_its_limit_stays_within_it() {
+    let mut cluster = Cluster::of(1);
+    let node = cluster.node_mut(1);
+    assert!(node.terminate().success());
+    node.set_arguments(&["--set", &format!("node.memory_bytes_max={LIMIT}")]);
+    node.start();
+    node.wait_ready();
+    let address = node.client_address().to_string();
+    let load = "--json bench --keys 25000 --value-size 16000 --durability os --fill --reads 0.8 --duration 8s";
+    let output = mks_patiently(&Vec::from_iter(["--addr", &address].into_iter().chain(load.split(' '))));
+    assert_eq!(output.status, 0, "{output:?}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["absent"].as_u64().unwrap() * 10 < report["get"]["count"].as_u64().unwrap(), "{report}");
+    assert!(peak_bytes(node) <= LIMIT, "{} MiB", peak_bytes(node) >> 20);
+}
+
+#[test]
+fn reads_fill_the_cache_of_outlines_after_a_restart() {
+    let mut cluster = Cluster::of(3);
+    let cached = |node: &mut Node| metric(&node.metrics(), "mks_outline_cache_keys", &[]);
+    let read = ["bench", "--keys", "50", "--reads", "1", "--warmup", "100ms", "--duration", "2s"];
+    assert_eq!(mks_json(&cluster.addresses(), &[&read[..], &["--fill"]].concat())["absent"], 0);
+    assert!(cluster.nodes().map(cached).sum::<f64>() >= 100.0, "two owners have written each key");
+    for node in cluster.nodes() {
+        node.kill();
+        node.start();
+    }
+    cluster.wait_ready();
+    assert_eq!(mks_json(&cluster.addresses(), &read)["absent"], 0);
+    assert!(cluster.nodes().map(cached).sum::<f64>() >= 50.0, "one owner was asked for the digest of each key");
+}
