@@ -4,7 +4,7 @@ use super::access::Guarded;
 use super::fake::{FakeNode, open_store, own_plugins, security};
 use super::figures::RESERVE_BYTES;
 use super::http::{ask, ask_with};
-use mks::handle::PumpView;
+use mks::handle::{PumpView, Site};
 use mks::security::settings::{Audit, Demand, Policy, Settings, Tls};
 use mks::warning::Code;
 use mks_logic::cluster::{Member, Plugin, Quarantine, Standing};
@@ -127,6 +127,12 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::DiskFull]).await;
 }
 
+async fn of_memory(seen: &mut Seen) {
+    let site = Arc::new(Site { memory_bytes_max: Some(1 << 20), ..Site::default() });
+    let node = FakeNode::start_with(|handle| handle.site = site).await;
+    seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
+}
+
 /// The files of a node whose certificate lasts a day.
 fn certificates(home: &Path) -> Tls {
     let file = |name: &str, text: &str| {
@@ -168,6 +174,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;
     of_disks_and_plugins(&mut seen).await;
+    of_memory(&mut seen).await;
     of_security(&mut seen).await;
     assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);
 }
