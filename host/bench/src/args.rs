@@ -1,7 +1,7 @@
 //! What a benchmark can be told.
 
 use anyhow::Context as _;
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use mks_client::{Durability, duration};
 use serde::Serialize;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ They get one request per operation: for the same client on both sides, add --cli
 
 /// `mks bench`
 #[derive(Clone, Debug, Args)]
-#[command(after_help = NOTES)]
+#[command(after_help = NOTES, group(ArgGroup::new("writes_files").multiple(true)))]
 pub struct BenchArgs {
     /// Operations in flight at the same time, over all nodes
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536), value_name = "COUNT")]
@@ -65,17 +65,17 @@ pub struct BenchArgs {
     #[arg(long, default_value = "auto", value_parser = server_pids, value_name = "PIDS")]
     pub(super) pids: ServerPids,
     /// Also measure network and storage engine alone, and compare
-    #[arg(long)]
+    #[arg(long, group = "writes_files")]
     pub(super) limits: bool,
     /// Also measure other stores with the same load, and compare. Their servers must be installed
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "STORES")]
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "STORES", group = "writes_files")]
     pub(super) against: Vec<Other>,
     /// Also measure fdatasync beside the load, to tell a slow disk from a slow node
-    #[arg(long)]
+    #[arg(long, group = "writes_files")]
     pub(super) probe: bool,
     /// Directory for the files of --limits, --against and --probe. Use the disk of the nodes [default: the directory
     /// for temporary files]
-    #[arg(long, value_name = "DIR", visible_alias = "dir")]
+    #[arg(long, value_name = "DIR", visible_alias = "dir", requires = "writes_files")]
     pub(super) engine_dir: Option<PathBuf>,
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]

@@ -79,3 +79,9 @@ fn a_store_that_is_not_installed_is_named_before_anything_is_measured() {
     let output = run("env", &["PATH=/nowhere", binary.to_str().unwrap(), "bench", "--against", "etcd"], b"");
     assert!(output.status != 0 && output.stderr.contains("in the package etcd-server"), "{output:?}");
 }
+
+#[test]
+fn a_directory_without_a_use_is_refused() {
+    let output = mks_patiently(&["bench", "--engine-dir", "/tmp"]);
+    assert!(output.status == 2 && output.stderr.contains("--limits"), "{output:?}");
+}
