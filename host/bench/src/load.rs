@@ -166,6 +166,11 @@ pub(super) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("1 to 600,000,000 at 3 digits is a valid histogram")
 }
 
+/// Adds a latency to such a histogram.
+pub(super) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
+    histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
+}
+
 /// Latencies and errors of one phase.
 #[derive(Debug)]
 pub(super) struct Recorder {
@@ -194,7 +199,7 @@ impl Recorder {
             Kind::Put => &mut self.puts,
             Kind::Get => &mut self.gets,
         };
-        histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
+        record(histogram, latency);
     }
 
     /// Something went wrong for this reason, a stable word.

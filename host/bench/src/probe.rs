@@ -1,7 +1,7 @@
 //! `--probe`: how long an fdatasync takes beside the load. It tells a slow disk from a slow node.
 
 use crate::args::BenchArgs;
-use crate::load::histogram;
+use crate::load::{histogram, record};
 use anyhow::{Context as _, anyhow};
 use hdrhistogram::Histogram;
 use std::fs::File;
@@ -41,7 +41,7 @@ fn probe(mut file: File, stopped: &Receiver<()>) -> io::Result<Histogram<u64>> {
         let begun = Instant::now();
         file.write_all(&APPENDED)?;
         file.sync_data()?;
-        times.saturating_record(u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX).max(1));
+        record(&mut times, begun.elapsed());
     }
     Ok(times)
 }

@@ -309,8 +309,8 @@ fn limits_text(limits: &Limits, table: NewTable, text: &mut String) {
         "network alone".to_owned(),
         format!("{:.1}", limits.floor_cpu_us_per_op),
         format!("{:.0}", limits.floor_ops_per_s),
-        format!("{:.2}", floor.p50_us as f64 / 1e3),
-        format!("{:.2}", floor.p99_us as f64 / 1e3),
+        ms(floor.p50_us),
+        ms(floor.p99_us),
     ]);
     rows.add_row([format!("{}: one write", engine.engine), format!("{:.1}", engine.put_us)]);
     rows.add_row([format!("{}: one read", engine.engine), format!("{:.1}", engine.get_us)]);

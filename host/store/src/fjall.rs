@@ -236,7 +236,7 @@ fn create_options(options: &Options) -> KeyspaceCreateOptions {
         .data_block_compression_policy(policy)
 }
 
-/// Runs what only reads; a panic in it means bytes that fjall takes for impossible.
+/// Runs work that reads fjall's files; a panic in it means bytes that fjall takes for impossible.
 fn calm<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let why = panic.downcast_ref::<String>().map(String::as_str);

@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::disk::SharedOutlines;
 use crate::memory::Budget;
-use crate::metrics::{Metrics, Sample, SampleKind, resident_bytes};
+use crate::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
 use anyhow::Context as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,13 +55,7 @@ async fn keep_within(budget: Arc<Budget>, outlines: Arc<SharedOutlines>) {
 }
 
 fn samples(outlines: &SharedOutlines, bytes_max: u64) -> Vec<Sample> {
-    let gauge = |name: &'static str, help: &'static str, value: u64| Sample {
-        name: name.into(),
-        help: help.into(),
-        kind: SampleKind::Gauge,
-        labels: Vec::new(),
-        value: value as f64,
-    };
+    let gauge = |name, help, value| plain(name, help, SampleKind::Gauge, value);
     let usage = outlines.usage();
     vec![
         gauge("outline_cache_keys", "Keys whose metadata is in memory, so that a write needs no read", usage.keys),

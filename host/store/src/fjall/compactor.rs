@@ -3,8 +3,9 @@
 //! fjall looks for a compaction only after a flush. If the levels are busy at that moment, it does not look again. So
 //! level 0 can stay full, and writers that wait for it never cause the next flush.
 
+use super::{calm, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use mks_logic::port::StoreError;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -24,23 +25,22 @@ pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receive
         period = match fullest.filter(|keyspace| keyspace.tree.l0_run_count() >= RUNS) {
             None => IDLE_PERIOD,
             Some(_) if database.active_compactions() > 0 => BUSY_PERIOD,
-            Some(keyspace) => compact(database, keyspace).map_or_else(
-                |error| {
-                    tracing::error!(table = &**keyspace.name(), error, "fjall could not compact");
+            Some(keyspace) => match compact(database, keyspace) {
+                Ok(()) => BUSY_PERIOD,
+                Err(error) => {
+                    tracing::error!(table = &**keyspace.name(), %error, "fjall could not compact");
                     FAILED_PERIOD
-                },
-                |()| BUSY_PERIOD,
-            ),
+                }
+            },
         };
     }
 }
 
 /// Does what a worker of fjall does.
-fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), String> {
+fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
     let strategy = keyspace.config.compaction_strategy.clone();
     let unseen_below = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-    let compacted = catch_unwind(AssertUnwindSafe(|| keyspace.tree.compact(strategy, unseen_below)));
-    compacted.map_err(|_| "it panicked on its files".to_owned())?.map_err(|error| format!("{error:?}"))
+    calm(|| keyspace.tree.compact(strategy, unseen_below).map_err(|error| read_error(&error.into())))
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //! mounted with `discard`. So new files are held open here. fjall's removal then only takes their names, and they are
 //! truncated afterwards. The kernel frees the rest when the process ends, however it ends.
 
+use crate::files::sync_directory;
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -50,7 +50,7 @@ impl Trash {
                 && metadata.nlink() == 0
                 && metadata.len() > PIECE_BYTES
                 // Without the fsync, a power cut could bring the name back with a part of the contents.
-                && sync_parent(&path).is_ok()
+                && path.parent().is_some_and(|directory| sync_directory(directory).is_ok())
             {
                 self.waiting.push_back((file, metadata.len()));
             }
@@ -69,10 +69,6 @@ impl Trash {
         }
         true
     }
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().ok_or(io::ErrorKind::NotFound)?)?.sync_all()
 }
 
 #[cfg(test)]
