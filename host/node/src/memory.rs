@@ -1,7 +1,7 @@
 //! How a node divides its memory: `node.memory_bytes_max`.
 //!
-//! The limit sizes every cache and queue that grows with the load. The cache of outlines comes last. It gets what the
-//! others leave, and shrinks when the process nears the limit all the same.
+//! The limit sizes the engine and the queues that grow with the load. The cache of outlines gets what they leave.
+//! It shrinks when the process nears the limit.
 
 mod machine;
 

@@ -6,16 +6,16 @@ use crate::record::Record;
 
 /// Shared between the writer, which changes it, and the threads that answer digest reads.
 pub trait Outlines: Send + Sync {
-    /// The outline of the record under this engine key, if remembered.
+    /// The outline of the record under this engine key, if it is cached.
     fn get(&self, key: &[u8]) -> Option<Outline>;
 
-    /// Remembers an outline, perhaps in the place of another one.
+    /// Caches an outline. The cache may evict other outlines to make room.
     fn put(&self, key: &[u8], outline: Outline);
 
-    /// Forgets the record under this engine key.
+    /// Removes the outline of the record under this engine key.
     fn forget(&self, key: &[u8]);
 
-    /// Forgets all records.
+    /// Removes all outlines.
     fn clear(&self);
 
     /// The digest of a record, for a reader: from the cache, or else from `read`.
