@@ -81,7 +81,7 @@ pub(crate) fn encode(module: &[u8]) -> Result<Vec<u8>> {
     ComponentEncoder::default()
         .validate(true)
         .module(module)
-        .and_then(ComponentEncoder::encode)
+        .and_then(|mut encoder| encoder.encode())
         .context("can't turn the compiled module into a component; the crate must use an export macro of the SDK")
 }
 

@@ -340,8 +340,6 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
         // Replicas on different processors must compute the same.
         .cranelift_nan_canonicalization(true)
         .wasm_relaxed_simd(false)
-        // Our components compile in milliseconds: no thread pool that would lie idle ever after.
-        .parallel_compilation(false)
         .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(options)));
     config
 }

@@ -40,7 +40,7 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     let package = resolve.push_source("contract.wit", contract).expect("a contract");
     let world = resolve.select_world(&[package], Some(world)).expect("a world");
     embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("a world's types");
-    let encoded = ComponentEncoder::default().validate(true).module(&module).and_then(ComponentEncoder::encode);
+    let encoded = ComponentEncoder::default().validate(true).module(&module).and_then(|mut encoder| encoder.encode());
     encoded.unwrap_or_else(|error| panic!("{error:#}\n{text}"))
 }
 

@@ -14,7 +14,7 @@ mod words;
 /// Longest source file; beyond it there are two ideas in it.
 const FILE_LINES_MAX: usize = 600;
 /// Rooms and ours that each may depend on, as the map says.
-const EDGES: [(&str, &[&str]); 11] = [
+const EDGES: [(&str, &[&str]); 12] = [
     ("host/logic", &[]),
     ("host/store", &["mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
@@ -28,6 +28,7 @@ const EDGES: [(&str, &[&str]); 11] = [
         &["mks-bench", "mks-client", "mks-logic", "mks-node", "mks-proto", "mks-sandbox", "mks-store", "mks-tls"],
     ),
     ("guest-sdk", &["mks-laws"]),
+    ("guest-sdk/bindgen", &[]),
     ("guest-sdk/laws", &[]),
 ];
 /// What plugins may use beside the SDK: code that computes, and asks nobody for anything.
@@ -57,8 +58,8 @@ fn read(path: &Path) -> String {
 
 /// Directories with a Cargo.toml, relative to the root.
 fn crates() -> Vec<String> {
-    let mut found = vec!["guest-sdk".to_owned(), "guest-sdk/laws".to_owned(), "proto".to_owned()];
-    for parent in ["host", "plugins", "tests"] {
+    let mut found = vec!["guest-sdk".to_owned(), "proto".to_owned()];
+    for parent in ["guest-sdk", "host", "plugins", "tests"] {
         for entry in std::fs::read_dir(root().join(parent)).expect("the room exists").flatten() {
             if entry.path().join("Cargo.toml").is_file() {
                 found.push(format!("{parent}/{}", entry.file_name().display()));
@@ -69,11 +70,16 @@ fn crates() -> Vec<String> {
     found
 }
 
-/// All Rust files below a directory.
+/// Whether a file or folder is the output of a generator. Rules for code and prose do not apply to it.
+fn is_generated(path: &Path) -> bool {
+    path.starts_with(root().join("guest-sdk/src/bindings"))
+}
+
+/// All Rust files below a directory, but for generated ones.
 fn rust_files(directory: &Path, into: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
-        if path.is_dir() {
+        if path.is_dir() && !is_generated(&path) {
             rust_files(&path, into);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             into.push(path);

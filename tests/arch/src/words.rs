@@ -1,6 +1,6 @@
 //! What no file may hold, and what to write instead.
 
-use crate::{crates, product_code, read, root, rust_files};
+use crate::{crates, is_generated, product_code, read, root, rust_files};
 use std::path::{Path, PathBuf};
 
 /// Longest line, columns. Beyond it only a string that rustfmt can't break.
@@ -63,7 +63,7 @@ pub(crate) fn written(directory: &Path, into: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         if path.is_dir() {
-            let foreign = name.starts_with('.') || name == "target";
+            let foreign = name.starts_with('.') || name == "target" || is_generated(&path);
             if !foreign {
                 written(&path, into);
             }

@@ -70,6 +70,14 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/adapter.rs",
     "guest-sdk/src/arena.rs",
     "guest-sdk/src/bindings.rs",
+    "guest-sdk/src/bindings/author.rs",
+    "guest-sdk/src/bindings/datatype.rs",
+    "guest-sdk/src/bindings/resolver.rs",
+    "guest-sdk/src/bindings/seeing.rs",
+    "guest-sdk/src/bindings/settling.rs",
+    "guest-sdk/src/bindings/storage_adapter.rs",
+    "guest-sdk/src/bindings/storage_engine.rs",
+    "guest-sdk/src/bindings/summaries.rs",
     "guest-sdk/src/codec.rs",
     "guest-sdk/src/data_type.rs",
     "guest-sdk/src/debug.rs",
@@ -103,7 +111,7 @@ const SDK: &[(&str, &str)] = sdk![
 /// The workspace that the SDK's crates inherit from.
 const WORKSPACE: &str = include_str!("../../../../Cargo.toml");
 /// What of the workspace's `[workspace.dependencies]` the SDK uses.
-const DEPENDENCY: &str = "wit-bindgen";
+const DEPENDENCY: &str = "wit-bindgen =";
 
 /// Why there is no template for Python; measured with componentize-py 0.25 and its `--stub-wasi`.
 const NO_PYTHON: &str = "plugins in Python are too large for a node: componentize-py builds 18 MB for a small \
