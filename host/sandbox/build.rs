@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs};
 use wit_component::ComponentEncoder;
 
@@ -39,7 +40,7 @@ const DATA_TYPES: [(&str, &str); 6] = [
 /// The built-in resolvers that merge siblings for readers, the same way.
 const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];
 /// What else of the repository the components are made from.
-const SOURCES: [&str; 3] = ["Cargo.lock", "guest-sdk", "proto/plugin"];
+const SOURCES: [&str; 4] = ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src"];
 
 fn main() -> Result<()> {
     let room = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);
@@ -56,8 +57,11 @@ fn main() -> Result<()> {
     }
     println!("cargo::rerun-if-env-changed=RUSTUP_AUTO_INSTALL");
 
-    let target_dir = guests_dir(&out, &root);
-    build(&root, &target_dir)?;
+    let toolchain = toolchain::find().map_err(anyhow::Error::msg)?;
+    let target_dir = guests_dir(&out, &root, toolchain.builds_std());
+    let build = toolchain.build(&root, &target_dir, || {});
+    let mut build = build.with_context(|| format!("cannot use {}", target_dir.display()))?;
+    compile(&mut build.cargo)?;
     for (directory, name) in plugins() {
         let module = format!("mks_plugin_{}.wasm", directory.replace('-', "_"));
         let module = target_dir.join(toolchain::TARGET).join("release").join(module);
@@ -83,18 +87,17 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// Shared by all profiles of the outer build: the guests are the same for all of them. Not shared by two checkouts that
-/// have one target directory: the modules carry no hash in their names, one would embed what the other has built.
-fn guests_dir(out: &Path, root: &Path) -> PathBuf {
-    let mut checkout = DefaultHasher::new();
-    root.hash(&mut checkout);
+/// The target directory of the plugins, for all profiles of the outer build. Clones share it only where that saves a
+/// build of the standard library.
+fn guests_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
-    out.ancestors().nth(4).unwrap_or(out).join("guests").join(format!("{:016x}", checkout.finish()))
+    let guests = out.ancestors().nth(4).unwrap_or(out).join("guests");
+    let mut clone = DefaultHasher::new();
+    root.hash(&mut clone);
+    if builds_std { guests } else { guests.join(format!("{:016x}", clone.finish())) }
 }
 
-fn build(root: &Path, target_dir: &Path) -> Result<()> {
-    let toolchain = toolchain::find().map_err(anyhow::Error::msg)?;
-    let mut cargo = toolchain.cargo_build(root, target_dir);
+fn compile(cargo: &mut Command) -> Result<()> {
     cargo.arg("--locked");
     for (directory, _) in plugins() {
         cargo.arg(format!("--package=mks-plugin-{directory}"));

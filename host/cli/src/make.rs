@@ -97,9 +97,10 @@ fn module(directory: &Path) -> Result<Vec<u8>> {
             target.display()
         ));
     }
-    let _reserved = shared::reserve(directory, &target)?;
-    let mut cargo = toolchain.cargo_build(directory, &target);
-    shared::same_flags(&mut cargo, directory, &target)?;
+    let on_wait = || remark(&format!("waiting for another build in {}", target.display()));
+    let build = toolchain.build(directory, &target, on_wait);
+    let mut build = build.with_context(|| format!("can't use {}", target.display()))?;
+    let cargo = &mut build.cargo;
     cargo.args(["--lib", "--message-format=json-render-diagnostics"]).stdout(Stdio::piped()).stderr(Stdio::inherit());
     let output = cargo.output().context("can't run cargo")?;
     if !output.status.success() {

@@ -1,9 +1,11 @@
-//! The compiler that makes plugins, found in the same order by this room's build script and by `mks plugin build`.
+//! The compiler for plugins. This crate's build script and `mks plugin build` find and call it in the same way.
 
-use std::env;
 use std::ffi::OsString;
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, io};
 
 /// What plugins are compiled for: a standard library that asks the host for nothing.
 pub const TARGET: &str = "wasm32-unknown-unknown";
@@ -41,6 +43,9 @@ const PROFILE: [(&str, &str); 6] = [
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// rustc's own linker is not part of Debian's packages.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
+/// Keeps the project's path out of its modules. A flag that cargo knows of would differ for each project, and cargo
+/// would compile the standard library again.
+const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
 #[derive(Clone, Debug)]
@@ -49,6 +54,14 @@ pub struct Toolchain {
     rustc: OsString,
     /// The standard library comes as source and is built along.
     build_std: bool,
+}
+
+/// A call of cargo. No other build uses its target directory until this is dropped, so read the modules before that.
+#[derive(Debug)]
+pub struct Build {
+    /// `cargo build` for WebAssembly. The caller adds what to build.
+    pub cargo: Command,
+    _lock: File,
 }
 
 /// The toolchain in use if it has the target, else the target is added, else Debian's packages serve.
@@ -97,28 +110,43 @@ fn debian_lacks() -> Vec<&'static str> {
 }
 
 impl Toolchain {
-    /// Whether the standard library has to be compiled along.
+    /// Whether the standard library has to be compiled too. Only then may projects share a target directory.
     #[must_use]
-    #[allow(dead_code, reason = "the build script does not ask")]
     pub fn builds_std(&self) -> bool {
         self.build_std
     }
 
-    /// The same flags for whatever is built, so that it can share what was built before. The caller keeps the paths of
-    /// its sources out of the result.
-    #[allow(dead_code, reason = "the build script builds once")]
-    pub fn same_flags(cargo: &mut Command) {
-        cargo.env("CARGO_ENCODED_RUSTFLAGS", rustflags(None));
+    /// Prepares a build of the project in `root`. Calls `on_wait` if another build is using `target_dir`.
+    ///
+    /// # Errors
+    /// When `target_dir` can't be written.
+    pub fn build(&self, root: &Path, target_dir: &Path, on_wait: impl FnOnce()) -> io::Result<Build> {
+        fs::create_dir_all(target_dir)?;
+        let lock = File::create(target_dir.join("plugin.lock"))?;
+        if lock.try_lock().is_err() {
+            on_wait();
+            lock.lock()?;
+        }
+        if self.build_std {
+            remove_modules(target_dir)?;
+        }
+        let wrapper = target_dir.join("plugin-rustc");
+        if fs::read(&wrapper).ok().as_deref() != Some(WRAPPER.as_bytes()) {
+            fs::write(&wrapper, WRAPPER)?;
+        }
+        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
+        let mut cargo = self.cargo_build(root, target_dir);
+        cargo.env("RUSTC_WRAPPER", wrapper).env("MKS_PLUGIN_DIRECTORY", root);
+        Ok(Build { cargo, _lock: lock })
     }
 
-    /// `cargo build` for WebAssembly in `root`, which lacks only what is to be built.
-    pub fn cargo_build(&self, root: &Path, target_dir: &Path) -> Command {
+    fn cargo_build(&self, root: &Path, target_dir: &Path) -> Command {
         let mut cargo = Command::new(&self.cargo);
         cargo.current_dir(root).args(["build", "--release", "--target", TARGET, "--target-dir"]).arg(target_dir);
         for name in UNWANTED {
             cargo.env_remove(name);
         }
-        cargo.env("RUSTC", &self.rustc).env("CARGO_ENCODED_RUSTFLAGS", rustflags(Some(root))).envs(PROFILE);
+        cargo.env("RUSTC", &self.rustc).env("CARGO_ENCODED_RUSTFLAGS", rustflags()).envs(PROFILE);
         if self.build_std {
             // Debian ships the standard library for this target as source only. Building it is not stable yet.
             cargo.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
@@ -130,12 +158,18 @@ impl Toolchain {
     }
 }
 
+/// Modules have no hash in their names, so cargo would take the module of another project for a fresh one.
+fn remove_modules(target_dir: &Path) -> io::Result<()> {
+    let files = fs::read_dir(target_dir.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
+    let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));
+    modules.try_for_each(fs::remove_file)
+}
+
 /// Paths of this machine would get into panic messages, and so into the content hash by which nodes compare resolvers.
-fn rustflags(root: Option<&Path>) -> String {
+fn rustflags() -> String {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cargo")));
     let mut flags = vec![SIMD.to_owned()];
-    flags.extend(root.map(|root| format!("--remap-path-prefix={}=/mks", root.display())));
     flags.extend(home.map(|home| format!("--remap-path-prefix={}=/cargo", home.display())));
     flags.join("\u{1f}")
 }
