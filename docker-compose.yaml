@@ -2,7 +2,7 @@
 # docs/operations/containers.md explains it.
 
 x-node: &node
-  image: ${MKS_IMAGE:-localhost/mks:0.1.0}
+  image: ${MKS_IMAGE:-localhost/mks:0.2.0}
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges"]
