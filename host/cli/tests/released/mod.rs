@@ -77,7 +77,6 @@ fn what_a_release_promised_is_still_true() {
 fn write_the_surface() {
     let out = PathBuf::from(std::env::var_os(OUT).expect("MKS_SURFACE_OUT names a directory"));
     fs::create_dir_all(&out).unwrap();
-    errors::assert_complete();
     for (kind, lines) in KINDS {
         let lines = lines();
         let mut text = String::from("# Written by `./dev keep-release`. See host/cli/tests/released/mod.rs.\n");

@@ -117,7 +117,7 @@ fn adapters(case: &Case, id: u64, key: &Path) -> String {
     }
 }
 
-fn start(case: &Case) -> Cluster {
+pub(super) fn start(case: &Case) -> Cluster {
     let mut cluster = Cluster::at(case.place);
     let key = cluster.path("storage.key");
     assert_eq!(mks(&["keygen", &key.to_string_lossy()]).status, 0);
@@ -192,12 +192,13 @@ async fn make(case: &Case, plugin: &str, out: &Path) {
         assert!(cluster.node_mut(id).terminate().success());
     }
     answers::write(&cluster.path(ANSWERS), hints, &answers);
-    pack(&mut cluster, &out.join(case.name).with_extension("tar.xz"));
+    pack(&mut cluster, ANSWERS, &out.join(case.name).with_extension("tar.xz"));
 }
 
-fn pack(cluster: &mut Cluster, archive: &Path) {
+/// Packs the keys, the configs and data of stopped nodes, and one `more` file or folder.
+pub(super) fn pack(cluster: &mut Cluster, more: &str, archive: &Path) {
     let directory = cluster.path("").to_string_lossy().trim_end_matches('/').to_owned();
-    let mut files = ["cluster.key", "storage.key", ANSWERS].map(str::to_owned).to_vec();
+    let mut files = ["cluster.key", "storage.key", more].map(str::to_owned).to_vec();
     for node in cluster.nodes() {
         let config = fs::read_to_string(node.config_path()).unwrap();
         node.configure(&config.replace(&directory, DIRECTORY));
@@ -220,11 +221,16 @@ fn pack(cluster: &mut Cluster, archive: &Path) {
     assert_eq!(packed.status, 0, "{packed:?}");
 }
 
+pub(super) fn out_directory() -> PathBuf {
+    let out = PathBuf::from(std::env::var_os(OUT).expect("MKS_DATA_OUT names a directory"));
+    fs::create_dir_all(&out).unwrap();
+    out
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "makes files for a release"]
 async fn close_the_data_directories_of_a_release() {
-    let out = PathBuf::from(std::env::var_os(OUT).expect("MKS_DATA_OUT names a directory"));
-    fs::create_dir_all(&out).unwrap();
+    let out = out_directory();
     let directory = tempfile::tempdir().unwrap();
     let place = directory.path().join("biggest").to_string_lossy().into_owned();
     // In C it is small, and built in no time.

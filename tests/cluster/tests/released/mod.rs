@@ -4,6 +4,7 @@
 //! keys, and what the release answered about every value (`answers.jsonl`). `./dev keep-release` makes them: [`make`].
 
 mod answers;
+mod clients;
 mod make;
 mod record;
 mod shapes;

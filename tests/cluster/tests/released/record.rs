@@ -5,6 +5,7 @@
 
 use super::make::{FIRST, LAST, commands, perform};
 use super::{CASES, Case};
+use crate::security::succeeds;
 use mks_logic::port::Table;
 use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::peer_message::Body;
@@ -184,6 +185,38 @@ async fn add_node(cluster: &mut Cluster, id: u64, kept: &Kept) {
     node.start();
 }
 
+/// Pages, watches, session tokens and retries through one node. It owns only some keys of the keyspace `pairs`.
+fn query(cluster: &Cluster, id: u64) {
+    let commands = format!(
+        "MKS_ADDR={address}
+        for i in 1 2 3 4; do
+          mks put pair-$i sorted --sort {id} --keyspace pairs --session session-{id}
+          mks get pair-$i --keyspace pairs --r 1 --session session-{id}
+          mks range pair-$i --keyspace pairs --limit 1
+          mks range pair-$i --keyspace pairs --reverse --keys
+          mks watch pair-$i --keyspace pairs --existing --limit 1
+        done
+        mks list --keyspace pairs
+        mks list --keyspace carts --count
+        mks watch --all --keyspace pairs --existing --limit 5
+        mks counter add retried --keyspace hits --request-id 00112233-4455-6677-8899-aabbccddeeff",
+        address = cluster.node(id).client_address()
+    );
+    succeeds(cluster, &commands);
+}
+
+/// Entries of the epoch log for a dropped keyspace and for access control.
+const ADMINISTRATION: &str = r#"
+mks keyspace drop letters --yes
+root() { mks --cluster-key cluster.key "$@"; }
+root role grant reader read:pairs observe
+echo 'a long password' | root user add report --role reader --password --operations-per-second 500
+root token create report
+root token revoke "$(root token create report 2>/dev/null | cut -d. -f2)"
+root user alter report --disable
+root access trial
+"#;
+
 /// The rows of the epoch log in the store of a stopped node.
 fn log_rows(cluster: &Cluster) -> Vec<String> {
     let directory = cluster.node(1).data_dir().join("store");
@@ -228,11 +261,13 @@ async fn write_what_nodes_say() {
         drop(mks_at(&address, &["put", &format!("pair-{i}"), "again", "--keyspace", "pairs"]));
         drop(mks_at(&address, &["get", &format!("none-{i}"), "--keyspace", "pairs"]));
     }
+    (1..=3).for_each(|id| query(&cluster, id));
     // A fourth node takes its share, and all owners compare what they hold.
     add_node(&mut cluster, 4, &kept).await;
     cluster.wait_ready();
     let accepted = mks_at(&cluster.addresses(), &["node", "accept", "4", "--wait"]);
     assert_eq!(accepted.status, 0, "{accepted:?}");
+    succeeds(&cluster, ADMINISTRATION);
     let status = mks_json(&cluster.addresses(), &["status"]);
     for id in 1..=4 {
         drop(mks_at(&cluster.node(id).client_address().to_string(), &["repair"]));

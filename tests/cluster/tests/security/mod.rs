@@ -25,14 +25,14 @@ fn shell(cluster: &Cluster, commands: &str) -> Output {
 }
 
 #[track_caller]
-fn succeeds(cluster: &Cluster, commands: &str) -> String {
+pub(crate) fn succeeds(cluster: &Cluster, commands: &str) -> String {
     let output = shell(cluster, commands);
     assert_eq!(output.status, 0, "$ {commands}\n{}", output.text());
     output.text().trim().to_owned()
 }
 
 #[track_caller]
-fn fails(cluster: &Cluster, commands: &str, expected: &str) {
+pub(crate) fn fails(cluster: &Cluster, commands: &str, expected: &str) {
     let output = shell(cluster, commands);
     assert!(output.status != 0 && output.text().contains(expected), "$ {commands}\n{}", output.text());
 }
@@ -58,7 +58,7 @@ fn init(cluster: &mut Cluster, directory: &str) {
 }
 
 /// Nodes with the configurations of `mks cert init`. They are not started.
-fn initialized(count: u64) -> Cluster {
+pub(crate) fn initialized(count: u64) -> Cluster {
     let mut cluster = Cluster::empty();
     (1..=count).for_each(|id| _ = cluster.add(id, &NodeSetup::default()));
     init(&mut cluster, "secure");
@@ -69,7 +69,7 @@ fn initialized(count: u64) -> Cluster {
     cluster
 }
 
-fn start(cluster: &mut Cluster) {
+pub(crate) fn start(cluster: &mut Cluster) {
     cluster.nodes().for_each(|node| node.start());
     cluster.wait_ready();
 }
