@@ -3,7 +3,6 @@
 use mks_tests_cluster::{Output, mks, mks_patiently, skipped};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 /// A folder that keeps what a compiler or npm has put there from run to run, and nothing else.
 pub(crate) fn folder(name: &str, kept: &str) -> (PathBuf, impl Fn() + use<>) {
@@ -59,7 +58,7 @@ pub(crate) fn build_as(
 }
 
 /// Builds a plugin that prints "here" and fails, and returns why, as the check says it.
-fn checked_with(folder: &Path, file: &str, source: &str) -> String {
+pub(crate) fn checked_with(folder: &Path, file: &str, source: &str) -> String {
     std::fs::write(folder.join(file), source).unwrap();
     let component = folder.join("failing.wasm").to_string_lossy().into_owned();
     let built = mks_patiently(&["plugin", "build", &folder.to_string_lossy(), "--output", &component]);
@@ -108,88 +107,6 @@ fn a_resolver_in_rust_goes_from_an_empty_folder_to_a_checked_component_and_a_bro
     assert_eq!((again.status, &json(&again)["laws"]["law"]), (1, law), "the seed shows it again: {again:?}");
 }
 
-/// The resolver that comes with a new folder for JavaScript, built once for all tests; `Err` when this machine lacks
-/// what that needs.
-pub(crate) fn javascript() -> Result<&'static Path, String> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| {
-        let (folder, keep) = folder("biggest-js", "node_modules");
-        let place = folder.to_string_lossy();
-        let made = mks(&["plugin", "new", "biggest-js", "--lang", "js", "--directory", &place]);
-        assert_eq!(made.status, 0, "{made:?}");
-        keep();
-        Ok(build(&place)?["file"].as_str().unwrap().into())
-    });
-    built.as_deref().map_err(Clone::clone)
-}
-
-#[test]
-fn a_resolver_in_javascript_is_built_and_checked_too() {
-    let component = match javascript() {
-        Ok(component) => component.to_string_lossy(),
-        Err(reason) => return skipped("a_resolver_in_javascript_is_built_and_checked_too", &reason),
-    };
-    let checked = mks(&["plugin", "check", &component, "--cases", "20", "--json"]);
-    let report = json(&checked);
-    assert_eq!((checked.status, &report["laws"]["kept"]), (0, &true.into()), "{report}");
-    let imports = report["imports"].as_array().unwrap();
-    assert!(imports.iter().all(|import| import.as_str().unwrap().starts_with("my-key-store:")), "{imports:?}");
-    let folder = Path::new(&*component).parent().unwrap();
-    let source = std::fs::read_to_string(folder.join("plugin.js")).unwrap();
-    let throws = "print('here'); throw new RangeError(`no rule for ${batch.ends.length}`);";
-    let import = "import { print } from 'my-key-store:author/debug@0.1.0';\n";
-    let throws = import.to_owned() + &source.replace("let start = 0;", throws);
-    let reason = checked_with(folder, "plugin.js", &throws);
-    assert!(reason.contains("RangeError: no rule for 1"), "{reason}");
-}
-
-#[test]
-fn a_resolver_in_c_is_built_and_checked_too_and_the_same_source_is_the_same_component() {
-    let home = tempfile::tempdir().unwrap();
-    let mut hashes = Vec::new();
-    for directory in ["first", "second"] {
-        let place = home.path().join(directory).to_string_lossy().into_owned();
-        let made = mks(&["plugin", "new", "biggest-c", "--lang", "c", "--directory", &place]);
-        assert_eq!(made.status, 0, "{made:?}");
-        match build(&place) {
-            Ok(built) => hashes.push(built["hash"].clone()),
-            Err(reason) => return skipped("a_resolver_in_c_is_built_and_checked_too", &reason),
-        }
-    }
-    assert_eq!(hashes[0], hashes[1]);
-
-    let folder = home.path().join("first");
-    let component = folder.join("biggest-c.wasm").to_string_lossy().into_owned();
-    let checked = mks(&["plugin", "check", &component, "--cases", "500", "--json"]);
-    let report = json(&checked);
-    assert_eq!((checked.status, &report["laws"]["kept"]), (0, &true.into()), "{report}");
-    let imports = report["imports"].as_array().unwrap();
-    assert!(imports.iter().all(|import| import.as_str().unwrap().starts_with("my-key-store:common/")), "{imports:?}");
-
-    let source = folder.join("plugin.c");
-    let text = std::fs::read_to_string(&source).unwrap();
-    for (stop, said) in [
-        ("mks_fail(\"no rule for this\");", "the plugin stopped: no rule for this"),
-        ("assert(start == 1);", "assertion failed: start == 1"),
-        ("abort();", "abort() was called"),
-    ] {
-        let stops = text.replace("size_t start = 0;", &format!("size_t start = 0; mks_print(\"here\"); {stop}"));
-        let reason = checked_with(&folder, "plugin.c", &format!("#include <assert.h>\n{stops}"));
-        assert!(reason.contains(said), "{reason}");
-    }
-    for (good, bad, said) in [
-        ("size_t start = 0;", "size_t start = 0; puts(\"hi\");", "'puts'"),
-        ("void exports_resolve_describe(", "void described(", "undefined symbol: exports_resolve_describe"),
-        ("#include \"resolver.h\"", "#include \"cart.h\"", "#include \"value_resolver.h\""),
-    ] {
-        assert!(text.contains(good));
-        std::fs::write(&source, text.replace(good, bad)).unwrap();
-        let refused = mks_patiently(&["plugin", "build", &folder.to_string_lossy()]);
-        assert_eq!(refused.status, 1, "{refused:?}");
-        assert!(refused.stderr.contains(said), "{refused:?}");
-    }
-}
-
 #[test]
 fn what_is_no_component_and_what_is_there_already_are_refused_with_what_to_do() {
     let home = tempfile::tempdir().unwrap();
@@ -209,4 +126,19 @@ fn what_is_no_component_and_what_is_there_already_are_refused_with_what_to_do() 
         assert_eq!(refused.status, status, "{refused:?}");
         assert!(refused.stderr.contains(said), "{refused:?}");
     }
+}
+
+#[test]
+fn a_comparison_shows_the_smallest_conflict_with_two_answers() {
+    let built = crate::plugins_life::built();
+    let [biggest, smallest] = match &built {
+        Ok(built) => [&built.biggest, &built.smallest].map(|file| file.to_string_lossy()),
+        Err(reason) => return skipped("a_comparison_shows_the_smallest_conflict_with_two_answers", reason),
+    };
+    let differ = mks(&["plugin", "compare", &biggest, &smallest]);
+    assert!(differ.status == 1 && differ.stderr.contains("give different answers; to reproduce: "), "{differ:?}");
+    assert!(differ.text().contains("the first plugin answers Keep("), "{differ:?}");
+    let again = differ.stderr.trim().rsplit_once("mks plugin compare ").unwrap().1;
+    let again = mks(&[&["plugin", "compare"], &again.split(' ').collect::<Vec<_>>()[..]].concat());
+    assert_eq!((again.status, again.text()), (1, differ.text()), "the command shows it again");
 }

@@ -3,7 +3,7 @@
 
 use crate::checking::SEALED;
 use crate::containment::{others, unnoticed};
-use crate::plugins::{build_as, folder, javascript, json};
+use crate::plugins::{build_as, folder, json};
 use mks_client::{get_request, key, put_request};
 use mks_tests_cluster::{Cluster, Output, TextClient as _, metric_sum, mks, mks_patiently, mks_repair, skipped};
 use serde_json::Value;
@@ -142,7 +142,7 @@ pub(crate) async fn settled_by(cluster: &Cluster, keyspace: &str, resolver: &str
 }
 
 /// Writes each value through another node, and reads what is left through all of them.
-async fn contest(cluster: &Cluster, (keyspace, name): (&str, &str), values: &[&str], winner: &str) {
+pub(crate) async fn contest(cluster: &Cluster, (keyspace, name): (&str, &str), values: &[&str], winner: &str) {
     for (id, value) in (1..).zip(values) {
         let put = put_request(key(keyspace, name.to_owned()), (*value).to_owned());
         cluster.node(id).client().put(put).await.unwrap();
@@ -165,7 +165,6 @@ async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back
         Ok(built) => built,
         Err(reason) => return skipped("a_users_resolver_is_installed_settles_conflicts", &reason),
     };
-    let script = javascript();
     let cluster = Cluster::of(3);
     let installed = done(&install(&cluster, 2, &built.biggest));
     assert_eq!((&installed["plugin"], &installed["waits"]), (&"biggest@0.1.0".into(), &Value::Array(vec![])));
@@ -209,21 +208,6 @@ async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back
     for what in ["biggest@0.1.0 was installed through n2", "biggest@0.2.0 is armed", "biggest@0.2.0 was removed"] {
         assert!(told.contains(what), "{what}: {told}");
     }
-    match script {
-        Ok(script) => settles_in_javascript(&cluster, script).await,
-        Err(reason) => skipped("a_users_resolver_in_javascript_settles_conflicts", &reason),
-    }
-}
-
-async fn settles_in_javascript(cluster: &Cluster, component: &Path) {
-    // It is large, and slow to try: every node compiles an engine for JavaScript.
-    let (address, component) = (cluster.node(2).client_address().to_string(), component.to_string_lossy());
-    done(&mks_patiently(&["--addr", &address, "--json", "plugin", "install", &component, "--wait", "300s"]));
-    done(&ask(cluster, 3, &["keyspace", "create", "sketches", "--resolver", "biggest-js"]));
-    settled_by(cluster, "sketches", "biggest-js@0.1.0").await;
-    contest(cluster, ("sketches", "a"), &["a long value", "short", "also short"], "a long value").await;
-    let here = shown(cluster, 1, "biggest-js@0.1.0").unwrap()["here"].clone();
-    assert!(here["conflicts"].as_u64() > Some(0) && here["failures"] == 0, "{here}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,7 +1,6 @@
 //! `docs/security.md`, command by command, on three machines under load.
 
 use super::{IDS, all_linked, client, fails, machines, shell, start, succeeds};
-use crate::python::python;
 use crate::tutorial::{assert_as_shown, examples};
 use mks_client::v1::Durability;
 use mks_tests_cluster::{Cluster, Load, NodeSetup};
@@ -38,8 +37,6 @@ async fn the_security_page_works_as_it_stands_and_a_renewal_fails_no_request() {
     fails(&cluster, "mks --tls-ca secure/ca.crt get k", "UNAUTHENTICATED");
     fails(&cluster, "mks --certs secure/node-1 get k", "UNAUTHENTICATED");
     assert!(!succeeds(&cluster, "admin status").contains("INSECURE"));
-    let (token, certs) = (succeeds(&cluster, "admin token create admin 2>/dev/null"), cluster.path("secure/admin"));
-    python("python_with_tls", &cluster, "secure.py", &[&cluster.addresses(), certs.to_str().unwrap(), &token]);
 
     let load = Load::start(&clients, 3, Durability::Sync);
     load.writes(50).await;

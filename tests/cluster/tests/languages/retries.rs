@@ -1,29 +1,18 @@
 //! Operations on data types count once with the retry policies that gRPC clients usually have.
 
+use super::python::{addresses, interpreter};
 use mks_client::{Client, key};
 use mks_proto::v1::{KeyspaceDefinition, ViewRequest};
-use mks_tests_cluster::{Cluster, python_modules, python_venv, run, skipped};
+use mks_tests_cluster::{Cluster, python_modules, run, skipped};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 /// How long the client with a retry policy adds to counters, seconds.
 const RETRIES_SECONDS: u32 = 20;
 
-/// A Python with the client's modules, and where they lie. The error says what is missing here.
-fn python(cluster: &Cluster) -> Result<(PathBuf, String), String> {
-    let venv = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-retries");
-    let python = python_venv(&venv, &["grpcio", "grpcio-tools"])?;
-    let path = python_modules(&python, &cluster.path("generated"));
-    Ok((python, path))
-}
-
 fn script(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(name).to_string_lossy().into_owned()
-}
-
-fn addresses(cluster: &Cluster) -> [String; 3] {
-    [1, 2, 3].map(|id| cluster.node(id).client_address().to_string())
 }
 
 async fn counter(client: &Client, number: usize) -> u64 {
@@ -36,10 +25,11 @@ async fn counter(client: &Client, number: usize) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn additions_count_once_with_a_retry_policy_while_nodes_are_killed_and_paused() {
     let mut cluster = Cluster::of(3);
-    let (python, path) = match python(&cluster) {
-        Ok(found) => found,
-        Err(reason) => return skipped("additions_count_once_with_a_retry_policy", &reason),
+    let python = match interpreter() {
+        Ok(python) => python,
+        Err(reason) => return skipped("additions_count_once_with_a_retry_policy", reason),
     };
+    let path = python_modules(python, &cluster.path("generated"));
     let definition = KeyspaceDefinition {
         name: "hits".to_owned(),
         data_type: Some("pn-counter".to_owned()),

@@ -19,9 +19,9 @@ struct Rule {
 macro_rules! sources {
     ($name:literal) => {
         Some([
-            include_str!(concat!("languages/", $name, ".rs.txt")),
-            include_str!(concat!("languages/", $name, ".c.txt")),
-            include_str!(concat!("languages/", $name, ".js.txt")),
+            include_str!(concat!("sources/", $name, ".rs.txt")),
+            include_str!(concat!("sources/", $name, ".c.txt")),
+            include_str!(concat!("sources/", $name, ".js.txt")),
         ])
     };
 }
@@ -106,19 +106,4 @@ fn a_rule_gives_the_same_answers_in_rust_c_and_javascript() {
             }
         }
     }
-}
-
-#[test]
-fn a_comparison_shows_the_smallest_conflict_with_two_answers() {
-    let built = crate::plugins_life::built();
-    let [biggest, smallest] = match &built {
-        Ok(built) => [&built.biggest, &built.smallest].map(|file| file.to_string_lossy()),
-        Err(reason) => return skipped("a_comparison_shows_the_smallest_conflict_with_two_answers", reason),
-    };
-    let differ = mks(&["plugin", "compare", &biggest, &smallest]);
-    assert!(differ.status == 1 && differ.stderr.contains("give different answers; to reproduce: "), "{differ:?}");
-    assert!(differ.text().contains("the first plugin answers Keep("), "{differ:?}");
-    let again = differ.stderr.trim().rsplit_once("mks plugin compare ").unwrap().1;
-    let again = mks(&[&["plugin", "compare"], &again.split(' ').collect::<Vec<_>>()[..]].concat());
-    assert_eq!((again.status, again.text()), (1, differ.text()), "the command shows it again");
 }

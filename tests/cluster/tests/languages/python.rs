@@ -1,21 +1,26 @@
 //! Clients in other languages need nothing but the protos, or not even those.
 
+use crate::security::{initialized, start, succeeds};
 use mks_tests_cluster::{Cluster, python_modules, python_venv, run, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 const PACKAGES: [&str; 5] = ["grpcio", "grpcio-tools", "grpcio-reflection", "googleapis-common-protos", "requests"];
 
+/// A Python with the packages that clients need. The error says what this machine lacks.
+pub(super) fn interpreter() -> &'static Result<PathBuf, String> {
+    static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    PYTHON.get_or_init(|| python_venv(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-clients"), &PACKAGES))
+}
+
 /// Runs one of the scripts in `python/`. It must end with the word "fine".
-pub(crate) fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
+fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
     prints(test, cluster, &Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script), arguments, "fine");
 }
 
 /// Runs a program with modules that are made from the protos.
 fn prints(test: &str, cluster: &Cluster, program: &Path, arguments: &[&str], expected: &str) {
-    static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let venv = Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-clients");
-    let python = match PYTHON.get_or_init(|| python_venv(&venv, &PACKAGES)) {
+    let python = match interpreter() {
         Ok(python) => python,
         Err(reason) => return skipped(test, reason),
     };
@@ -26,7 +31,7 @@ fn prints(test: &str, cluster: &Cluster, program: &Path, arguments: &[&str], exp
     assert!(client.text().contains(expected), "{client:?}");
 }
 
-fn addresses(cluster: &Cluster) -> [String; 3] {
+pub(super) fn addresses(cluster: &Cluster) -> [String; 3] {
     [1, 2, 3].map(|id| cluster.node(id).client_address().to_string())
 }
 
@@ -52,6 +57,14 @@ fn python_clients_hear_why_something_is_too_large() {
     let node = cluster.node(1);
     let test = "python_clients_hear_why_something_is_too_large";
     python(test, &cluster, "sizes.py", &[&node.client_address().to_string(), &node.url("")]);
+}
+
+#[test]
+fn a_python_client_gets_in_with_a_token_or_a_certificate_and_not_without() {
+    let mut cluster = initialized(3);
+    start(&mut cluster);
+    let (token, certs) = (succeeds(&cluster, "admin token create admin 2>/dev/null"), cluster.path("secure/admin"));
+    python("python_with_tls", &cluster, "secure.py", &[&cluster.addresses(), certs.to_str().unwrap(), &token]);
 }
 
 #[test]

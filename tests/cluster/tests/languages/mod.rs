@@ -1,0 +1,7 @@
+//! Plugins and clients in other languages than Rust. These tests are the lane `languages`.
+
+mod c;
+mod javascript;
+mod python;
+mod retries;
+mod same_answers;
