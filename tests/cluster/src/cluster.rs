@@ -1,17 +1,18 @@
 //! A handful of nodes with one key, on a loopback network of their own.
 
 use crate::hosts::Hosts;
+use crate::native_code;
 use crate::node::{Node, PATIENCE};
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Clusters that run at the same time: more only make each other slow, and patience has an end.
-const CLUSTERS_AT_ONCE_MAX: u32 = 2;
+/// Clusters that run at the same time. They wait much of the time, so two cores are enough for these.
+const CLUSTERS_AT_ONCE_MAX: u32 = 3;
 /// The second byte of the networks of [`Cluster::at`]; [`free_network`] gives out smaller ones.
 const KNOWN_NETWORKS: u8 = 251;
 
@@ -100,7 +101,7 @@ impl Cluster {
                 Ok(listener) => break listener,
                 Err(error) => assert!(begin.elapsed() < PATIENCE, "network {network:?} is in use: {error}"),
             }
-            std::thread::sleep(std::time::Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(100));
         };
         let mut cluster = Self::on(network, None, turn);
         cluster._place = Some(listener);
@@ -112,13 +113,7 @@ impl Cluster {
     /// # Errors
     /// Why there are no such hosts here.
     pub fn on_hosts(count: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Result<Self, String> {
-        let mut cluster = Self::empty_on_hosts(count)?;
-        for id in 1..=u64::from(count) {
-            let first = if id == 1 { NodeSetup::founder(count.into()) } else { NodeSetup::joiner(&[1]) };
-            cluster.add(id, &setup(first)).start();
-        }
-        cluster.wait_ready();
-        Ok(cluster)
+        Ok(Self::empty_on_hosts(count)?.formed(count.into(), |_, first| setup(first)))
     }
 
     /// A cluster without nodes, with hosts for the nodes 1 to `count`.
@@ -158,32 +153,31 @@ impl Cluster {
             members.is_ok_and(|members| members.iter().all(|m| m.node == other || (m.alive && m.linked)))
         })
         .await;
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
     /// As [`Cluster::of`], with more lines in each config.
     #[must_use]
     pub fn configured(count: u32, config: &str) -> Self {
-        let mut cluster = Self::empty();
-        for id in 1..=u64::from(count) {
-            let setup = if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) };
-            cluster.add(id, &setup.with(config)).start();
-        }
-        cluster.wait_ready();
-        cluster
+        Self::empty().formed(count, |_, setup| setup.with(config))
     }
 
     /// As [`Cluster::of`], with a storage adapter for each node.
     #[must_use]
     pub fn with(adapters: &[&str]) -> Self {
-        let mut cluster = Self::empty();
         let count = u32::try_from(adapters.len()).expect("tests have few nodes");
-        for (id, adapter) in (1..).zip(adapters) {
-            let setup = if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) };
-            cluster.add(id, &setup.with_adapter(adapter)).start();
+        Self::empty().formed(count, |id, setup| setup.with_adapter(adapters[id as usize - 1]))
+    }
+
+    /// Starts the nodes 1 to `count`, and waits until they serve. `setup` may change the setup of each.
+    fn formed(mut self, count: u32, setup: impl Fn(u64, NodeSetup) -> NodeSetup) -> Self {
+        for id in 1..=u64::from(count) {
+            let usual = if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) };
+            self.add(id, &setup(id, usual)).start();
         }
-        cluster.wait_ready();
-        cluster
+        self.wait_ready();
+        native_code::remember(&self.node(1).data_dir());
+        self
     }
 
     /// Adds a node; nothing is started.
@@ -309,7 +303,9 @@ impl Cluster {
         let begin = Instant::now();
         while !check(self).await {
             assert!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain: {what}");
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            // Many checks start a program, and would take the CPU from the nodes that they wait for.
+            tokio::time::sleep(Duration::from_millis(50).max(begin.elapsed() / 10).min(Duration::from_millis(300)))
+                .await;
         }
     }
 }

@@ -16,6 +16,7 @@ mod command;
 mod history;
 mod hosts;
 mod load;
+mod native_code;
 mod node;
 mod python;
 mod text;

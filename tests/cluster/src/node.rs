@@ -1,9 +1,11 @@
 //! One `mks start` process: its files, its ports, its life and its many deaths.
 
 use crate::command::curl;
+use crate::native_code;
 use mks_client::Client;
 use std::fs::{File, OpenOptions};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io::{self, Read as _, Write as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -152,6 +154,10 @@ impl Node {
 
     /// Starts the process and returns at once.
     pub fn start(&mut self) {
+        // At later starts a missing data directory is a lost disk.
+        if self.binary.is_none() && !self.log_path().exists() {
+            native_code::provide(&self.data_dir());
+        }
         let log = OpenOptions::new().create(true).append(true).open(self.log_path());
         let log: File = log.expect("the test's directory is writable");
         self.start_logging_to(log.into());
@@ -163,6 +169,7 @@ impl Node {
         let binary = self.binary.clone().unwrap_or_else(mks_binary);
         // `env` and `ip` become the command: signals reach the node itself.
         let mut command = Command::new("env");
+        command.env_remove("LD_LIBRARY_PATH");
         command.args(self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]));
         command.args(&self.wrapper).arg(binary);
         command.arg("start").arg("--config").arg(self.config_path()).args(&self.arguments);
@@ -246,7 +253,16 @@ impl Node {
     /// Whether it serves clients now.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        curl(&[&self.url("/ready")]).status == 200
+        // Without curl: a process for each look would take a whole core.
+        let ask = || -> io::Result<bool> {
+            let mut stream = TcpStream::connect_timeout(&self.http_address(), DEADLINE)?;
+            stream.set_read_timeout(Some(DEADLINE))?;
+            let request = format!("GET /ready HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.http_address());
+            stream.write_all(request.as_bytes())?;
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).map(|_| answer.starts_with(b"HTTP/1.1 200"))
+        };
+        ask().unwrap_or(false)
     }
 
     /// Waits until it serves clients.

@@ -33,13 +33,15 @@ impl Drop for SmallDisk {
 /// Text in which nothing comes twice: no compression makes it smaller.
 fn noise(seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let letter = |_| {
+    let mut text = Vec::with_capacity(VALUE_BYTES);
+    while text.len() < VALUE_BYTES {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
-        char::from(b'0' + (state >> 58) as u8)
-    };
-    (0..VALUE_BYTES).map(letter).collect()
+        // Eight of the 64 characters from `0` on.
+        text.extend_from_slice(&((state & 0x3f3f_3f3f_3f3f_3f3f) + 0x3030_3030_3030_3030).to_le_bytes());
+    }
+    String::from_utf8(text).unwrap()
 }
 
 async fn put(client: &Client, number: u64) -> Result<(), String> {
