@@ -239,7 +239,9 @@ mod tests {
     async fn a_dual_stack_socket_reaches_the_old_addresses() {
         let on_drop: OnDrop = Arc::new(|_| {});
         let Ok(socket) = StdUdpSocket::bind("[::]:0") else {
-            eprintln!("skipped: this machine has no IPv6");
+            // Past the capture of the test runner, for the summary of `./dev test`.
+            let line = b"SKIPPED a_dual_stack_socket_reaches_the_old_addresses: this machine has no IPv6\n";
+            std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
             return;
         };
         let (sender, _) = super::open(socket, &KEY.into(), NodeId(1), 1 << 100, on_drop).unwrap();

@@ -46,6 +46,8 @@ pub(crate) fn run_for(seconds: &str, program: &OsStr, arguments: &[&str], input:
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MKS_")) {
         command.env_remove(name);
     }
+    // `./dev test` sets it for RocksDB in the test binaries only.
+    command.env_remove("LD_LIBRARY_PATH");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("coreutils' timeout can be run");
     let mut stdin = child.stdin.take().expect("it was asked for");
@@ -114,7 +116,8 @@ pub fn curl(arguments: &[&str]) -> Output {
     output
 }
 
-/// Says that a test could not be run here and why. Past the test runner's capture, for the summary of `./dev test`.
+/// Reports that a test can't run here, and why. `./dev test` lists it, and CI fails unless `tests/skips.txt` names it.
 pub fn skipped(test: &str, reason: &str) {
-    drop(writeln!(std::io::stderr(), "SKIPPED {test}: {reason}"));
+    // One write, past the capture of the test runner: lines of parallel tests must not mix.
+    drop(std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes()));
 }

@@ -3,13 +3,25 @@
 use crate::kills::assert_sums_are_true;
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::{PutRequest, WriteOptions};
-use mks_store::Engine;
-use mks_tests_cluster::{Cluster, Contest, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair};
+use mks_store::{BUILT, Engine};
+use mks_tests_cluster::{Cluster, Contest, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair, skipped};
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Whether this build leaves RocksDB out. If so, `test` is reported as skipped.
+pub(crate) fn lacks_rocksdb(test: &str) -> bool {
+    let lacks = !BUILT.contains(&Engine::RocksDb);
+    if lacks {
+        skipped(test, "this build has no RocksDB");
+    }
+    lacks
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_on_rocksdb_and_two_on_fjall_are_one_cluster() {
+    if lacks_rocksdb("one_node_on_rocksdb_and_two_on_fjall_are_one_cluster") {
+        return;
+    }
     let mut cluster = Cluster::with(&["fjall", "rocksdb", "fjall"]);
     let engines = ["fjall", "rocksdb", "fjall"];
     for (id, engine) in (1..).zip(engines) {
@@ -79,6 +91,9 @@ async fn assert_swapped(cluster: &mut Cluster, id: u64, setup: &NodeSetup, engin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_everything() {
+    if lacks_rocksdb("a_node_of_a_running_cluster_gets_another_engine") {
+        return;
+    }
     const KEYS: u64 = 200;
     // Nothing is compared unless the test says so, and nothing was missed: what the node holds is what it kept.
     let setup = |setup: NodeSetup| setup.with("[limits]\nsync_period_ms = 86400000");
@@ -126,7 +141,8 @@ async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_eve
 async fn an_engine_in_the_sandbox_keeps_what_was_acknowledged_through_kill_9_and_hands_it_on() {
     const KEYS: u64 = 100;
     const KILLS: u64 = 5;
-    let mut cluster = Cluster::with(&["fjall", "bitcask", "rocksdb"]);
+    let third = if lacks_rocksdb("an_engine_in_the_sandbox beside RocksDB") { "fjall" } else { "rocksdb" };
+    let mut cluster = Cluster::with(&["fjall", "bitcask", third]);
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let store = clients[1].status().await.unwrap().store.unwrap();
     assert_eq!(store.engine, "bitcask", "{store:?}");

@@ -1,5 +1,6 @@
 //! A second engine on trial: it gets what the store gets, is compared with it, and may take its place.
 
+use crate::engines::lacks_rocksdb;
 use bytes::Bytes;
 use mks_logic::port::Table;
 use mks_proto::v1::Durability;
@@ -84,6 +85,9 @@ async fn assert_planted_is_found(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_tries_another_engine_beside_its_own_through_a_crash_and_then_moves_to_it() {
+    if lacks_rocksdb("a_node_tries_another_engine_beside_its_own") {
+        return;
+    }
     let mut cluster = Cluster::empty();
     let setup = NodeSetup::founder(1).with("shadow = { name = \"rocksdb\", options = { workers = \"3\" } }");
     cluster.add(1, &setup).start();

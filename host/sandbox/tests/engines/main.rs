@@ -19,6 +19,8 @@ mod power;
 mod power_disk;
 #[path = "../../../store/tests/store/shadow.rs"]
 mod shadow;
+#[path = "../../../store/tests/store/skip.rs"]
+mod skip;
 #[path = "../../../store/tests/store/swap.rs"]
 mod swap;
 

@@ -30,7 +30,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self { _directory: directory, path });
         }
-        println!("SKIPPED: a full disk can't be tested here, mounting a tmpfs needs root");
+        crate::skip::skipped("mounting a tmpfs needs root");
         None
     }
 }

@@ -14,6 +14,7 @@ mod power;
 #[cfg(target_os = "linux")]
 mod power_disk;
 mod shadow;
+mod skip;
 mod space;
 mod swap;
 

@@ -275,7 +275,7 @@ impl PowerDisk {
         match fuser::spawn_mount(self.clone(), at, &config) {
             Ok(session) => Some(session),
             Err(e) => {
-                println!("SKIPPED: a power cut can't be tested here, FUSE does not mount: {e}");
+                crate::skip::skipped(&format!("FUSE does not mount: {e}"));
                 None
             }
         }

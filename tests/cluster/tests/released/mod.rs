@@ -10,6 +10,7 @@ mod record;
 mod shapes;
 mod upgrade;
 
+use crate::engines::lacks_rocksdb;
 use answers::{Answer, said};
 use mks_logic::port::Table;
 use mks_logic::record::Record;
@@ -136,6 +137,9 @@ fn assert_tombstone(node: &Node, key: &str) {
 
 async fn assert_opens(name: &str) {
     let case = Case::named(name);
+    if case.engine == "rocksdb" && lacks_rocksdb(&format!("released data of {name}")) {
+        return;
+    }
     for archive in releases(case) {
         let mut cluster = unpacked(case, &archive);
         let (hints, answers) = answers::read(&cluster.path(ANSWERS));
