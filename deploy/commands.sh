@@ -6,7 +6,7 @@ cmd_release() {
   local adapter=fjall
   case ${1:-} in
     '') ;;
-    --rocksdb) adapter=rocksdb; need_rocksdb ;;
+    --rocksdb) adapter=rocksdb; rocksdb_from_source ;;
     *) die "release has no option $1; see ./dev help" ;;
   esac
   need_toolchain; need_package_tools

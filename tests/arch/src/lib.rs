@@ -173,7 +173,10 @@ fn the_logic_can_not_reach_the_world() {
 
 #[test]
 fn no_file_grows_beyond_one_idea() {
-    let mut files = ["dev", "dev-machine.sh"].map(|name| root().join(name)).to_vec();
+    let mut files = vec![root().join("dev")];
+    files.extend(
+        std::fs::read_dir(root().join("scripts")).expect("the folder exists").flatten().map(|file| file.path()),
+    );
     for room in crates() {
         rust_files(&root().join(room), &mut files);
     }

@@ -5,7 +5,7 @@ use mks_tests_sim::plan::{Cuts, Plan};
 use mks_tests_sim::run::{Report, run, shrink};
 use mks_tests_sim::trace::Keep;
 
-/// Seeds that each test run goes through.
+/// Seeds that each test run goes through; `SIM_FIXED_SEEDS` names another number.
 const FIXED: u64 = 500;
 /// Seeds that no other commit has; `SIM_SEEDS` asks for more.
 const FRESH: u64 = 2_000;
@@ -88,11 +88,11 @@ fn fixed_seeds_hold() {
         must_hold(&plan, &Cuts::default());
         return;
     }
-    all_hold(0, FIXED);
+    all_hold(0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED));
 }
 
 #[test]
-#[ignore = "`./dev fresh` runs it, in CI too"]
+#[ignore = "the lane `fresh-seeds` runs it"]
 fn fresh_seeds_hold() {
     all_hold(fresh(), number("SIM_SEEDS").unwrap_or(FRESH));
 }

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# What building and testing need of a machine, found or installed: the half of ./dev that knows Debian and rustup.
-# Sourced, in the root of the project.
-#
-# What is absent: cargo's work and nodes. Whatever is installed is missing, and said before.
+# Finds or installs what builds and tests need: Debian packages, Rust, and packages of conda-forge. Only what is missing
+# is installed, and a message names it first. ./dev sources this file.
 
 packages_timeout=20m
+# Programs that are unpacked or compiled for tests and linters.
+tools="$CARGO_TARGET_DIR/tools"
 
 # --- messages --------------------------------------------------------------------------------------------------------
 
@@ -14,6 +14,7 @@ step() { printf '%s==> %s%s\n' "$bold" "$*" "$plain" >&2; }
 note() { printf '    %s\n' "$*" >&2; }
 die() { printf '%serror:%s %s\n' "$red" "$plain" "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+in_ci() { [ "${CI:-}" = true ]; }
 
 # `timeout` that leaves Ctrl-C and the terminal to the command; $1 is the bound.
 bounded() {
@@ -37,6 +38,8 @@ as_root() {
     sudo -n "$@" || die "sudo needs a password, but there is no terminal; run this yourself: sudo $*"
   fi
 }
+
+can_install() { have apt-get && { [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; }; }
 
 # Without questions, bounded.
 apt_get() { as_root timeout --foreground "$packages_timeout" env DEBIAN_FRONTEND=noninteractive apt-get -q "$@"; }
@@ -121,32 +124,9 @@ need_wasm() {
 
 need_toolchain() { need_basics; need_rust; need_wasm; }
 
-# libclang.so or libclang-14.so.1, but not libclang-cpp.so, which is another library.
-has_libclang() {
-  [ -n "${LIBCLANG_PATH:-}" ] || compgen -G '/usr/lib/llvm-*/lib/libclang[.-][0-9s]*' >/dev/null ||
-    ldconfig -p 2>/dev/null | grep -qE 'libclang(-[0-9.]+)?\.so'
-}
-
-# RocksDB is C++ and its bindings are made by libclang.
-need_rocksdb() {
-  local missing=()
-  have c++ || missing+=(g++)
-  has_libclang || missing+=(libclang-dev)
-  [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
-}
-
-# Tests cut the power of a FUSE file system and the cables between network namespaces, talk to nodes with a generated
-# Python client, build a plugin in C, and unpack data directories of releases.
-need_test_tools() {
-  local tool missing=()
-  have fusermount3 || missing+=(fuse3)
-  have ip || [ -x /usr/sbin/ip ] || missing+=(iproute2)
-  have nft || [ -x /usr/sbin/nft ] || missing+=(nftables)
-  for tool in python3 shellcheck clang; do have "$tool" || missing+=("$tool"); done
-  have wasm-ld || missing+=(lld)
-  have xz || missing+=(xz-utils)
-  python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
-  [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
+need_python() {
+  need_programs python3
+  python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
 }
 
 # Installs the packages of those programs that are missing. Each argument is PROGRAM or PROGRAM:PACKAGE.
@@ -160,25 +140,15 @@ need_package_tools() { need_programs strip:binutils dpkg-shlibdeps:dpkg-dev umoc
 
 # Containers find each other by name only with netavark and aardvark-dns.
 need_podman() {
-  have podman && have podman-compose || install_packages podman podman-compose runc netavark aardvark-dns iptables uidmap
-}
-
-# Tests pack a binary, run it in containers and behind a proxy, scrape it, open its dashboard, and compare it with
-# other stores.
-need_deploy_test_tools() {
-  need_package_tools; need_podman
-  need_programs strace systemd-analyze:systemd chromium chromedriver:chromium-driver
-  unpack_servers haproxy prometheus etcd-server redis-tools
-  # The package redis-server has only this link and the service.
-  [ ! -e "$CARGO_TARGET_DIR/tools/usr/bin/redis-check-rdb" ] ||
-    ln -sf redis-check-rdb "$CARGO_TARGET_DIR/tools/usr/bin/redis-server"
+  if have podman && have podman-compose; then return; fi
+  install_packages podman podman-compose runc netavark aardvark-dns iptables uidmap
 }
 
 # Debian starts a service with the package of a server. So these packages are only unpacked, and their libraries
 # installed.
 unpack_servers() {
-  local tools="$CARGO_TARGET_DIR/tools"
-  [ "$(cat "$tools/unpacked" 2>/dev/null)" != "$*" ] && have apt-get || return 0
+  local marker="$tools/unpacked $*"
+  [ ! -e "$marker" ] && have apt-get || return 0
   step "unpacking $* into $tools"
   apt_refresh
   # shellcheck disable=SC2046
@@ -186,19 +156,20 @@ unpack_servers() {
     $(apt-cache depends "$@" | awk '$1 == "Depends:" && $2 ~ /^lib/ && $2 !~ /^libjs/ { print $2 }')
   mkdir -p "$tools"
   (cd "$tools" && apt-get -q download "$@" && for deb in *.deb; do dpkg -x "$deb" . && rm "$deb"; done &&
-    echo "$*" >unpacked) || die "apt-get could not download: $*"
+    touch "$marker") || die "apt-get could not download: $*"
 }
 
-need_lint_tools() {
-  need_programs shellcheck npm
-  python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
-  cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 && return 0
-  if have rustup && downloads_allowed; then
-    step "adding rustfmt and clippy to the Rust toolchain"
-    bounded "$packages_timeout" rustup component add rustfmt clippy || die "rustup could not add them; see above"
-  elif has_package rustc-web; then
-    install_packages rustfmt-web rust-web-clippy
-  else
-    die "rustfmt and clippy are missing; run: rustup component add rustfmt clippy"
+# Prints the directory into which conda-forge's package $1 is installed in the version $2. Fails if that can't be done:
+# it needs micromamba, which no script downloads.
+conda_package() {
+  local prefix="$tools/conda/$1-$2"
+  if [ ! -e "$prefix/installed" ]; then
+    have micromamba || return 1
+    step "installing $1 $2 from conda-forge into $prefix"
+    rm -rf "$prefix"
+    bounded "$packages_timeout" micromamba create --yes --quiet --root-prefix "$tools/conda/cache" --prefix "$prefix" \
+      --override-channels --channel conda-forge "$1==$2" >&2 || { note "micromamba could not install it"; return 1; }
+    touch "$prefix/installed"
   fi
+  echo "$prefix"
 }

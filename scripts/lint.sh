@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# `./dev lint`: all linters, the cheap ones first. ./dev sources this file.
+# shellcheck disable=SC2154
+
+cargo_deny_version=0.19.0
+actionlint_version=1.7.12
+
+need_lint_tools() {
+  need_programs shellcheck npm
+  need_python
+  cargo fmt --version >/dev/null 2>&1 && cargo clippy --version >/dev/null 2>&1 && return 0
+  if have rustup && downloads_allowed; then
+    step "adding rustfmt and clippy to the Rust toolchain"
+    bounded "$packages_timeout" rustup component add rustfmt clippy || die "rustup could not add them; see above"
+  elif has_package rustc-web; then
+    install_packages rustfmt-web rust-web-clippy
+  else
+    die "rustfmt and clippy are missing; run: rustup component add rustfmt clippy"
+  fi
+}
+
+# Prints the path of the program $1: the machine's, one that was compiled before, or conda-forge's in the version $2.
+prebuilt_linter() {
+  local prefix
+  PATH="$PATH:$tools/bin" command -v "$1" || { prefix=$(conda_package "$1" "$2") && echo "$prefix/bin/$1"; }
+}
+
+run_actionlint() {
+  local program
+  if ! program=$(prebuilt_linter actionlint "$actionlint_version"); then
+    if ! have go; then
+      ! in_ci || die "actionlint is missing; install it, or micromamba, or Go"
+      note "the workflows are not checked: that needs actionlint, or micromamba or Go to install it"
+      return
+    fi
+    GOBIN="$tools/bin" go install "github.com/rhysd/actionlint/cmd/actionlint@v$actionlint_version"
+    program="$tools/bin/actionlint"
+  fi
+  "$program" .github/workflows/*.yml
+}
+
+run_cargo_deny() {
+  local program
+  if ! program=$(prebuilt_linter cargo-deny "$cargo_deny_version"); then
+    note "compiling cargo-deny, which takes some minutes"
+    CARGO_TARGET_DIR="$tools/build" cargo install --locked --debug --root "$tools" "cargo-deny@$cargo_deny_version"
+    program="$tools/bin/cargo-deny"
+  fi
+  "$program" --locked check licenses sources bans
+}
+
+cmd_lint() {
+  local begin=$SECONDS installed
+  open_report
+  need_toolchain; need_lint_tools; want_rocksdb
+  installed=$SECONDS
+  step "rustfmt"
+  cargo fmt --all --check
+  step "shellcheck"
+  shellcheck -x dev .ci/run .github/as-root scripts/* tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,commands.sh} deploy/debian/p*
+  step "actionlint"
+  run_actionlint
+  step "JavaScript and Python"
+  tests/lint/run
+  step "cargo deny"
+  run_cargo_deny
+  has_rocksdb || note "the code for RocksDB is not checked: that needs micromamba or ROCKSDB_LIB_DIR"
+  step "clippy"
+  bounded "$build_timeout" cargo clippy --locked --workspace --all-targets "${rocksdb_flags[@]}" -- -D warnings
+  step "cargo doc"
+  RUSTDOCFLAGS="-D warnings" bounded "$build_timeout" cargo doc --locked --workspace --lib --no-deps "${rocksdb_flags[@]}"
+  record_time lint $((installed - begin)) $((SECONDS - installed))
+}

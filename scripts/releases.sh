@@ -1,0 +1,100 @@
+#!/usr/bin/env bash
+# The commands of ./dev for earlier releases: their fixtures, their binaries, and upgrades from them. A release is a
+# directory in tests/released, named after its commit or tag. ./dev sources this file.
+# shellcheck disable=SC2034,SC2154
+
+check_revision() {
+  git rev-parse --quiet --verify "$1^{commit}" >/dev/null ||
+    die "there is no commit or tag '$1' in this clone. A shallow clone needs: git fetch --unshallow"
+}
+
+# Prints the releases, the oldest first.
+releases() {
+  local directory
+  for directory in tests/released/*/; do
+    directory=$(basename "$directory")
+    check_revision "$directory"
+    echo "$(git rev-list --count "$directory") $directory"
+  done | sort -n | cut -d' ' -f2
+}
+
+# Sets `release` to $1, or to the last release.
+choose_release() {
+  release=${1:-$(releases | tail -n 1)}
+  [ -d "tests/released/$release" ] || die "there is no release '$release'; there are: $(releases | paste -sd' ')"
+  check_revision "$release"
+}
+
+# Where the build cache keeps the binary of the release $1 in the profile $2.
+kept_binary() { echo "$CARGO_TARGET_DIR/released/$1/mks-$2"; }
+
+# Builds the release $1 in the profile $2, unless its binary is kept. Only the binary stays.
+build_release() {
+  local binary work
+  binary=$(kept_binary "$1" "$2") work="$CARGO_TARGET_DIR/released/$1/work"
+  [ ! -x "$binary" ] || return 0
+  need_toolchain
+  step "building the release $1 ($2); this is needed once"
+  mkdir -p "$work/source"
+  git archive "$1" | tar -x -C "$work/source"
+  (cd "$work/source" && CARGO_TARGET_DIR="$work/target" bounded "$build_timeout" cargo build --locked -p mks --profile "$2") ||
+    die "the build of $1 failed; see above"
+  mv "$(CARGO_TARGET_DIR="$work/target" built_in "$2")/mks" "$binary"
+  rm -rf "$work"
+}
+
+cmd_released_binary() {
+  local release argument revision='' profile=dev
+  for argument; do
+    case $argument in
+      --release) profile=release ;;
+      -*) die "released-binary has no option $argument; see ./dev help" ;;
+      *) revision=$argument ;;
+    esac
+  done
+  choose_release "$revision"
+  build_release "$release" "$profile"
+  kept_binary "$release" "$profile"
+}
+
+# Runs the ignored tests whose full names match the pattern $2, as the step $1 of the report.
+run_ignored() {
+  local logs="$report/$1" begin=$SECONDS test_options=(--ignored)
+  step "$1"
+  mkdir -p "$logs"
+  list_tests | grep -E "$2" >"$logs/selected" || die "no test matches $2"
+  run_tests "$logs" "$logs/selected"
+  record_time "$1" 0 $((SECONDS - begin))
+}
+
+cmd_keep_release() {
+  local place="$root/tests/released/${1:-}"
+  [[ $# -eq 1 && $1 != -* ]] || die "keep-release takes the commit or tag of the release; see ./dev help"
+  check_revision "$1"
+  [ -n "${MKS_BIN:-}" ] || git diff --quiet "$1" -- Cargo.toml Cargo.lock guest-sdk host plugins proto ||
+    die "this is not the code of $1; check that out, or name its binary in MKS_BIN"
+  need_programs xz:xz-utils clang wasm-ld:lld
+  need_rocksdb
+  build_workspace_tests
+  open_report
+  mkdir -p "$place"
+  MKS_SURFACE_OUT="$place/surface" run_ignored surface ' released::write_the_surface$'
+  MKS_DATA_OUT="$place/data" run_ignored data ' released::(make|clients)::close_'
+  MKS_WIRE_OUT="$place/wire.txt" run_ignored wire ' released::record::'
+  MKS_ANSWERS_OUT="$place" run_ignored answers ' released::shapes::write_'
+  summarize
+  install -D "${MKS_BIN:-$(built_in dev)/mks}" "$(kept_binary "$1" dev)"
+  note "the fixtures are in tests/released/$1; commit them"
+}
+
+cmd_test_upgrade() {
+  local release
+  [[ $# -le 1 && ${1:-} != -* ]] || die "test-upgrade takes one release at most; see ./dev help"
+  choose_release "${1:-}"
+  need_lane_tools product
+  build_workspace_tests
+  [ -n "${MKS_OLD_BIN:-}" ] || build_release "$release" dev
+  open_report
+  MKS_OLD_BIN=${MKS_OLD_BIN:-$(kept_binary "$release" dev)} run_ignored "from-$release" '::a_cluster_of_a_release_is_upgraded'
+  summarize
+}

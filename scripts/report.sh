@@ -1,0 +1,73 @@
+#!/usr/bin/env bash
+# What `./dev test` prints while tests run, and its summary. ./dev sources this file.
+
+# The logs of a run: a directory for each lane, and the file `times`. Commands with the same MKS_DEV_REPORT add to one
+# report, and each summary covers all of it.
+report="${MKS_DEV_REPORT:-$CARGO_TARGET_DIR/report}"
+allowed_skips=tests/skips.txt
+
+open_report() {
+  [ -n "${MKS_DEV_REPORT:-}" ] || rm -rf "$report"
+  mkdir -p "$report"
+}
+
+# $1: a lane; $2: seconds for its tools and its build; $3: seconds for its tests.
+record_time() {
+  printf '%-16s %3d min %02d s (tools and build %d s, run %d s)\n' "$1" $((($2 + $3) / 60)) $((($2 + $3) % 60)) "$2" "$3" |
+    tee -a "$report/times" | sed 's/^/    /'
+}
+
+# Of the output of the test binary $1, shows failures, tests of 10 seconds or more, and the result.
+show_progress() {
+  local line
+  while IFS= read -r line; do
+    case $line in
+      'test result: ok. 0 passed'*) ;;
+      'test result: '*) echo "$line ($1)" ;;
+      'test '*' FAILED'* | 'test '*' <'?*?.???'s>' | 'test '*' has been running for '*) echo "$line" ;;
+    esac
+  done
+}
+
+# Prints all logs with the extension $1.
+all_logs() { find "$report" -name "*.$1" -exec cat {} +; }
+
+skipped_tests() { all_logs err | sed -n 's/^.*SKIPPED //p' | sort -u; }
+
+# The skipped tests that tests/skips.txt does not name.
+forbidden_skips() {
+  skipped_tests | awk -F': ' 'FILENAME != "-" { if (/^[^#].*: ./) allowed[$1]; next } !($1 in allowed)' "$allowed_skips" -
+}
+
+# What failed tests have printed, and the last words of their binaries.
+show_failures() {
+  local failed
+  while IFS= read -r failed; do
+    step "$(cat "$failed") failed; its logs are ${failed%.failed}.out and .err"
+    sed -n '/^failures:$/,$p' "${failed%.failed}.out"
+    tail -n 20 "${failed%.failed}.err"
+  done < <(find "$report" -name '*.failed')
+}
+
+# Prints the heading $1 and the lines on stdin, if there are any.
+section() { awk -v heading="$1" 'NR == 1 { print "==> " heading } { print "    " $0 }'; }
+
+# Ends a run. Fails if a test has failed, if none has run, or if CI has skipped one without permission.
+summarize() {
+  local passed failed
+  read -r passed failed < <(all_logs out | awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }')
+  show_failures
+  skipped_tests | section "skipped on this machine"
+  section "lanes" <"$report/times"
+  all_logs out | sed -En 's/^test ([^ ]+) \.\.\. .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' | sort -rn |
+    awk 'NR <= 10 { printf "%4d s  %s\n", $1, $2 }' | section "the slowest tests"
+  all_logs out | sed -En 's/^test (.+) \.\.\. FAILED.*/\1/p' | section "failed"
+  echo "tests: $passed passed, $failed failed, $(skipped_tests | wc -l) skipped"
+
+  [ -z "$(all_logs failed)" ] || die "tests failed in: $(all_logs failed | paste -sd' ')"
+  ((passed > 0)) || die "no test has run. A filter applies only to the chosen lanes; --all chooses all of them"
+  if in_ci && [ -n "$(forbidden_skips)" ]; then
+    forbidden_skips | section "skipped, and not named in $allowed_skips"
+    die "CI must run these tests. Give its machine what they need, or name them with a reason in $allowed_skips"
+  fi
+}
