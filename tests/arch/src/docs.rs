@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 const ARCHITECTURE: &str = "docs/design/architecture.md";
 /// Pages beside `docs/`.
-const FRONT: [&str; 3] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"];
+const FRONT: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
 /// Folders whose files pages name by their path.
-const FOLDERS: [&str; 6] = ["host/", "proto/", "guest-sdk/", "plugins/", "tests/", "docs/"];
+const FOLDERS: [&str; 7] = ["host/", "proto/", "guest-sdk/", "plugins/", "tests/", "docs/", "scripts/"];
 
 /// All Markdown files below a directory.
 fn markdown(directory: &Path, into: &mut Vec<PathBuf>) {
@@ -120,7 +120,7 @@ fn every_link_leads_to_a_file_and_a_heading() {
 
 #[test]
 fn pages_name_only_files_that_exist() {
-    let mut pages = vec![root().join("README.md"), root().join("ARCHITECTURE.md")];
+    let mut pages = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(|page| root().join(page)).to_vec();
     markdown(&root().join("docs"), &mut pages);
     let mut wrong = Vec::new();
     for page in pages {
