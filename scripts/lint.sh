@@ -68,6 +68,6 @@ cmd_lint() {
   step "clippy"
   bounded "$build_timeout" cargo clippy --locked --workspace --all-targets "${rocksdb_flags[@]}" -- -D warnings
   step "cargo doc"
-  RUSTDOCFLAGS="-D warnings" bounded "$build_timeout" cargo doc --locked --workspace --lib --no-deps "${rocksdb_flags[@]}"
+  RUSTDOCFLAGS="-D warnings" bounded "$build_timeout" cargo doc --locked --keep-going --workspace --lib --no-deps "${rocksdb_flags[@]}"
   record_time lint $((installed - begin)) $((SECONDS - installed))
 }

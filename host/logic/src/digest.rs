@@ -23,7 +23,7 @@
 //! twice. Deltas older than all that pages lack are dropped. Hence bounds: memory is three epochs' sums per partition,
 //! the log is at most [`FLUSH_EVERY`] deltas per partition (12 MiB for 256 of them), a commit carries at most a few
 //! pages (usually none), and opening reads one log and one page per partition. All that is for each keyspace, and for
-//! one of few records it is as little as those ([`part`]). A page or delta whose checksum fails is not believed: then
+//! one of few records it is as little as those (`part`). A page or delta whose checksum fails is not believed: then
 //! the sums are recomputed from the records.
 
 mod codec;

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 const EXTENSION: &str = "wasm";
 
-/// See the [module](self).
+/// The components in the plugin directory of a node, each in a file that is named by its hash.
 #[derive(Debug)]
 pub struct Components {
     directory: PathBuf,

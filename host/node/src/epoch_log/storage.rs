@@ -1,6 +1,6 @@
 //! Raft's log, vote, state machine and snapshots on the node's own store.
 //!
-//! All of it lies in [`Table::Log`], under one-byte prefixes. Entries and votes are on the disk before Raft hears that
+//! All of it lies in `Table::Log`, under one-byte prefixes. Entries and votes are on the disk before Raft hears that
 //! they are saved. The state after each applied entry is written too, without an fsync of its own: a crash may take
 //! it back a few entries, never apart, and Raft applies those again.
 

@@ -1,7 +1,7 @@
 //! The log of a node: lines on stderr that never hold up the node and never end it.
 //!
-//! Each thread that logs leaves its line in the queue of a [`sink`]; one thread writes them. A line that repeats an
-//! earlier one is counted instead of written: see [`repeats`].
+//! Each thread that logs leaves its line in the queue of a `sink`; one thread writes them. A line that repeats an
+//! earlier one is counted instead of written: see `repeats`.
 
 mod form;
 mod repeats;

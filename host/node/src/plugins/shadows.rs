@@ -31,7 +31,7 @@ pub trait Rehearse: Resolve + DataTypes {}
 
 impl<T: Resolve + DataTypes> Rehearse for T {}
 
-/// See the [module](self).
+/// Runs plugins on trial beside the active ones, and keeps the differences.
 #[expect(missing_debug_implementations, reason = "made of what runs")]
 pub struct Shadows {
     code: Arc<dyn Rehearse>,

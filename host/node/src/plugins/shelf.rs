@@ -330,7 +330,7 @@ impl Plugins {
         Arc::clone(&self.uploads).acquire_owned().await.ok()
     }
 
-    /// The same as [`Self::take`] for an upload, which nobody has looked at yet.
+    /// Checks, loads and stores a component that a client has uploaded.
     ///
     /// # Errors
     /// [`PluginError`]; nothing of it is kept.
