@@ -29,12 +29,15 @@ async fn change_over(old: Option<&Path>) {
     start(&mut cluster);
     let plain = IDS.map(|id| cluster.node(id).client());
     let load = Load::start_stubborn(&plain, 1, Durability::Sync);
+    let warnings = |cluster: &Cluster| cluster.node(1).log().matches("INSECURE").count();
+    // Some releases log the warning too.
+    let warnings_of_release = if old.is_some() { warnings(&cluster) } else { 0 };
     if old.is_some() {
         roll(&mut cluster, (&plain, &load), |cluster, id| cluster.node_mut(id).set_binary(None)).await;
     }
     let is_remote = !cluster.node(1).client_address().ip().is_loopback();
     assert_eq!(succeeds(&cluster, "mks status").matches("INSECURE").count(), usize::from(is_remote));
-    assert_eq!(cluster.node(1).log().matches("INSECURE").count(), usize::from(is_remote));
+    assert_eq!(warnings(&cluster) - warnings_of_release, usize::from(is_remote));
     if is_remote {
         fails(&cluster, "mks --cluster-key cluster.key user list", "only over TLS");
     }
