@@ -26,6 +26,11 @@ const ADDED_BYTES_MAX: usize = 64;
 /// A message between members: cluster, receiver, message.
 type Sealed<T> = (u128, NodeId, T);
 
+/// A stored state begins with its format byte. From level 1 on, the level follows.
+fn header_bytes(level: u32) -> usize {
+    1 + if level == 0 { 0 } else { postcard::to_stdvec(&level).unwrap().len() }
+}
+
 fn same<T: Serialize + DeserializeOwned>(old: &[u8]) {
     let (format, body) = old.split_first().expect("a format byte");
     let read: T = postcard::from_bytes(body).unwrap_or_else(|error| panic!("{error}: {old:?}"));
@@ -92,8 +97,8 @@ async fn the_log_and_the_state_of_a_release_are_read_and_written_as_it_reads_the
         // The state is the last thing in the stored image, and all of a snapshot.
         let (_, image) = rows.iter().find(|(key, _)| key == b"m").expect("the state lies under `m`");
         let snapshot = machine.build_snapshot().await.unwrap().snapshot.into_inner();
-        let written = &snapshot[1..];
+        let (header, written) = snapshot.split_at(header_bytes(state.level));
         let is_read = (0..=ADDED_BYTES_MAX).any(|added| image.ends_with(&written[..written.len() - added]));
-        assert!(is_read && snapshot[0] == image[0], "nodes of the release can't read a snapshot of this state");
+        assert!(is_read && image.starts_with(header), "nodes of the release can't read a snapshot of this state");
     }
 }

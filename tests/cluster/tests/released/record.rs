@@ -166,7 +166,12 @@ async fn stand_before(node: SocketAddr, kept: Kept) -> SocketAddr {
         let mut datagram = [0; 2_048];
         while let Ok((length, _)) = socket.recv_from(&mut datagram).await {
             let bytes = &datagram[..length];
-            kept.keep("gossip".into(), length.to_string(), format!("gossip {}", hex(bytes)));
+            // The sender follows the version and the cluster.
+            kept.keep(
+                format!("gossip of {}", hex(&bytes[9..17])),
+                length.to_string(),
+                format!("gossip {}", hex(bytes)),
+            );
             // What is lost was gossip.
             drop(socket.send_to(bytes, node).await);
         }
