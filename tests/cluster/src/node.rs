@@ -158,6 +158,10 @@ impl Node {
         if self.binary.is_none() && !self.log_path().exists() {
             native_code::provide(&self.data_dir());
         }
+        self.start_with_own_log();
+    }
+
+    fn start_with_own_log(&mut self) {
         let log = OpenOptions::new().create(true).append(true).open(self.log_path());
         let log: File = log.expect("the test's directory is writable");
         self.start_logging_to(log.into());
@@ -242,7 +246,7 @@ impl Node {
     /// When it goes on running, or ends as if all were well.
     pub fn start_refused(&mut self) -> String {
         let before = self.log().len();
-        self.start();
+        self.start_with_own_log();
         let status = self.wait_exit();
         let log = self.log()[before..].to_owned();
         assert!(!status.success(), "node {} ended with success instead of an error:\n{log}", self.id);
