@@ -176,7 +176,22 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = (retry == Retry::Read).then_some(READ_PATIENCE);
+        self.admin_within(retry, (retry == Retry::Read).then_some(READ_PATIENCE), ask).await
+    }
+
+    /// Sends a request to the service `Admin`, and gives each node this time to answer. `None` is about a minute.
+    ///
+    /// # Errors
+    /// See [`Self::put`].
+    pub async fn admin_within<T, F>(
+        &self,
+        retry: Retry,
+        deadline: Option<Duration>,
+        ask: impl Fn(AdminClient<Channel>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let admin = |channel: Channel| AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
     }

@@ -31,6 +31,8 @@ type Admin = AdminClient<Channel>;
 const PIECE_BYTES: usize = 256 << 10;
 /// No component is larger, whatever a node takes: such a file is not even read.
 const FILE_BYTES_MAX: u64 = 64 << 20;
+/// A node compiles and checks an upload before it answers. For a plugin in JavaScript that can take half a minute.
+const CHECK_WAIT: Duration = Duration::from_secs(60);
 /// Digits of a hash that name a plugin, at least.
 const DIGITS_MIN: usize = 8;
 /// Digits of a hash that tables show.
@@ -121,7 +123,7 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
         async move { admin.install_plugin(request).await }
     };
     // The same code again changes nothing, so that another node may be asked.
-    let asked = client.admin(Retry::Read, ask).await;
+    let asked = client.admin_within(Retry::Read, Some(args.wait.max(CHECK_WAIT)), ask).await;
     bar.finish_and_clear();
     let Some(plugin) = armed(asked?, begin + args.wait).await? else {
         return Err(Failure::Local(anyhow!(
