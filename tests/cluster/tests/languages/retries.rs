@@ -53,6 +53,8 @@ async fn additions_count_once_with_a_retry_policy_while_nodes_are_killed_and_pau
             cluster.node_mut(id).start();
         }
         cluster.wait_ready();
+        // The client reconnects within this time. Before that, the next node to be killed may be its only one.
+        tokio::time::sleep(Duration::from_millis(600)).await;
         rounds += 1;
     }
     let output = client.join().unwrap();
