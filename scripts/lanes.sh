@@ -12,8 +12,6 @@ declare -A lane_pattern=(
   [deliberate-bugs]='^tests/sim:sim every_deliberate_bug_is_caught$'
   [fresh-seeds]='^tests/sim:sim fresh_seeds_hold$'
 )
-# These lanes run the simulator alone, optimised. All others share one build of the workspace.
-simulator_lanes='deliberate-bugs fresh-seeds'
 
 # Installs the tools of the lane $1.
 need_lane_tools() {
@@ -63,6 +61,7 @@ build_tests() {
     <<<"$artifacts")
 }
 
+# All lanes share this build: a more optimised simulator would take longer to build than it saves.
 # One cargo call builds the tests and the binary that cluster tests run, so both share every dependency.
 build_workspace_tests() {
   need_toolchain
@@ -70,12 +69,6 @@ build_workspace_tests() {
   has_rocksdb || note "this build leaves RocksDB out. $(rocksdb_advice)"
   step "building the tests"
   build_tests --workspace --bins "${rocksdb_flags[@]}"
-}
-
-build_simulator_tests() {
-  need_basics; need_rust
-  step "building the optimised simulator"
-  build_tests -p mks-tests-sim --profile sim
 }
 
 # How many tests of the binary $1 run at once. Tests of whole nodes wait for timers much of the time.
@@ -139,7 +132,7 @@ run_lane() {
   shift
   step "lane $lane"
   need_lane_tools "$lane"
-  if [[ " $simulator_lanes " == *" $lane "* ]]; then build_simulator_tests; else build_workspace_tests; fi
+  build_workspace_tests
   [ "$lane" != fresh-seeds ] || test_options+=(--ignored)
   built=$SECONDS
   rm -rf "$logs"
