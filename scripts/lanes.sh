@@ -48,27 +48,22 @@ test_options=()
 # Becomes need_rocksdb if the user asks for RocksDB.
 choose_rocksdb=want_rocksdb
 
-# Builds tests with the given flags of cargo, and fills `test_binary`.
-build_tests() {
+# Builds the tests of all lanes, and fills `test_binary`. The same cargo call builds the binary that cluster tests run,
+# so both share every dependency. A more optimised simulator would take longer to build than it saves.
+build_workspace_tests() {
   local artifacts directory binary name
-  artifacts=$(bounded "$build_timeout" cargo build --locked --keep-going --tests --message-format=json-render-diagnostics "$@") ||
-    die "the build failed; see above"
+  need_toolchain
+  has_rocksdb || "$choose_rocksdb"
+  has_rocksdb || note "this build leaves RocksDB out. $(rocksdb_advice)"
+  step "building the tests"
+  artifacts=$(bounded "$build_timeout" cargo build --locked --keep-going --workspace --bins --tests \
+    --message-format=json-render-diagnostics "${rocksdb_flags[@]}") || die "the build failed; see above"
   test_binary=()
   while IFS=$'\t' read -r directory binary; do
     name=${binary##*/}
     test_binary["${directory#"$root"/}:${name%-*}"]=$binary
   done < <(sed -En 's|.*"manifest_path":"([^"]*)/Cargo.toml".*"profile":\{[^}]*"test":true.*"executable":"([^"]*)".*|\1\t\2|p' \
     <<<"$artifacts")
-}
-
-# All lanes share this build: a more optimised simulator would take longer to build than it saves.
-# One cargo call builds the tests and the binary that cluster tests run, so both share every dependency.
-build_workspace_tests() {
-  need_toolchain
-  has_rocksdb || "$choose_rocksdb"
-  has_rocksdb || note "this build leaves RocksDB out. $(rocksdb_advice)"
-  step "building the tests"
-  build_tests --workspace --bins "${rocksdb_flags[@]}"
 }
 
 # How many tests of the binary $1 run at once. Tests of whole nodes wait for timers much of the time.
