@@ -36,7 +36,7 @@ pub struct Figures {
     pub gossip_dropped: [u64; Dropped::ALL.len()],
 }
 
-/// What a node holds of work under way: see [`Node::load`](super::Node::load). All zero once nobody waits for anything.
+/// The work in progress on a node, from [`Node::load`](super::Node::load). All counts are zero on an idle node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
     /// Operations that it coordinates and that somebody waits for.

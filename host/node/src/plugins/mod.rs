@@ -1,7 +1,7 @@
 //! Plugins on this node: the code that was uploaded anywhere, on its way to where it runs.
 //!
 //! The epoch log says which plugins there are, who holds them and who may use them; the sandbox runs them; what is
-//! between the two is here. `shelf` has the code, on the disk and in the sandbox, and looks at it before anybody
+//! between the two is here. `shelf` has the code, on the disk and in the sandbox, and checks it before a keyspace
 //! relies on it; `fetch` gets it from other members, piece by piece; `keeper` is the task that makes what this node
 //! holds follow what the log says; `shadows` asks candidates what they would have made of what others have settled.
 //!
