@@ -40,11 +40,12 @@ pub async fn keep(plugins: Arc<Plugins>, me: NodeId, log: Arc<dyn EpochLog>, sou
     let mut states = log.watch();
     let now = Instant::now();
     let mut keeper = Keeper {
+        // The log may have removed one of them since the start loaded it.
+        known: plugins.loaded(),
         plugins,
         me,
         log,
         source,
-        known: BTreeSet::new(),
         quarantined: BTreeSet::new(),
         pause,
         paused: BTreeMap::new(),

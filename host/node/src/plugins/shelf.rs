@@ -270,6 +270,11 @@ impl Plugins {
         tracing::info!(plugins = state.plugins.len(), fingerprint = self.fingerprint(), "opened the plugin directory");
     }
 
+    /// The plugins that this node has loaded, or has tried to load.
+    pub(super) fn loaded(&self) -> BTreeSet<ResolverHash> {
+        self.locals().keys().copied().collect()
+    }
+
     /// Puts a component of the disk into the sandbox; false when there is none.
     pub(super) fn shelved(&self, hash: ResolverHash, plugin: &Announced) -> Result<bool, PluginError> {
         let Some(bytes) = self.components.read(hash)? else { return Ok(false) };
