@@ -47,13 +47,16 @@ rocksdb_from_source() {
 
 need_rocksdb() { if find_rocksdb_library; then enable_rocksdb; else rocksdb_from_source; fi; }
 
-# RocksDB if no C++ has to be compiled for it. CI leaves nothing out.
+can_link_rocksdb() { can_install || { have c++ && has_libclang; }; }
+
+# RocksDB if no C++ has to be compiled for it, and this user has or can install what it needs. CI leaves nothing out.
 want_rocksdb() {
-  if in_ci; then need_rocksdb; elif find_rocksdb_library; then enable_rocksdb; fi
+  if in_ci; then need_rocksdb; elif can_link_rocksdb && find_rocksdb_library; then enable_rocksdb; fi
 }
 
 has_rocksdb() { [ ${#rocksdb_flags[@]} -gt 0 ]; }
 
 rocksdb_advice() {
+  can_link_rocksdb || printf 'It needs the packages g++ and libclang-dev. '
   echo "To include it, install micromamba, set ROCKSDB_LIB_DIR, or compile it with: ./dev test --rocksdb"
 }
