@@ -155,7 +155,7 @@ fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
 }
 
 fn keyspace_json(response: &KeyspaceResponse) -> Value {
-    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan } = response;
+    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan, .. } = response;
     let definition = keyspace.clone().unwrap_or_default();
     json!({
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,

@@ -77,7 +77,8 @@ fn plugin(response: &KeyspaceResponse) -> String {
 
 fn shown(response: &KeyspaceResponse, key: &str, value: bool) -> Value {
     let name = definition(response).name;
-    json!({ "id": response.id, "name": name, "plugin": plugin(response), "epoch": response.epoch, key: value })
+    let KeyspaceResponse { id, epoch, waits, .. } = response;
+    json!({ "id": id, "name": name, "plugin": plugin(response), "epoch": epoch, "waits": waits, key: value })
 }
 
 fn plan_text(found: &KeyspaceResponse) -> String {
@@ -98,9 +99,12 @@ fn dropped_text(dropped: &KeyspaceResponse) -> String {
         definition(dropped).name,
         dropped.epoch
     );
+    // Writing to a String can't fail.
+    for node in &dropped.waits {
+        let _ = write!(text, "\nNode {node} has not applied the drop. Until it has, the name can't be used again");
+    }
     let plugin = plugin(dropped);
     if plugin.contains('@') {
-        // Writing to a String can't fail.
         let _ = write!(text, "\nIf no other keyspace uses {plugin}: mks plugin remove {plugin}");
     }
     text

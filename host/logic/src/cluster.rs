@@ -17,6 +17,7 @@ pub mod access;
 mod birth;
 mod change;
 mod copies;
+mod held_names;
 mod history;
 mod keyspaces;
 mod level;
@@ -38,9 +39,10 @@ use access::{Access, AccessChange, Credential};
 pub use birth::Openings;
 pub use change::{Change, REMOVED_MAX, Removed, Standing, Tables, Wish};
 pub use copies::Copies;
+pub use held_names::HeldName;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
-pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
+pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
 pub use parts::{Addresses, Keyspace, Member};
@@ -122,6 +124,8 @@ pub struct State {
     pub pauses: BTreeMap<ResolverHash, Epoch>,
     /// Users and their rights.
     pub access: Access,
+    /// Names of dropped keyspaces that can't be used again yet. From [`HELD_NAMES_LEVEL`] on.
+    pub held_names: BTreeMap<String, HeldName>,
 }
 
 /// One entry of the epoch log.
@@ -350,6 +354,13 @@ pub enum Entry {
         /// What changes.
         change: Box<AccessChange>,
     },
+    /// A member has durably applied all drops of keyspaces up to an epoch. From [`HELD_NAMES_LEVEL`] on.
+    DropsApplied {
+        /// The member.
+        node: NodeId,
+        /// The epoch of the latest of these drops.
+        epoch: Epoch,
+    },
 }
 
 /// What an entry did, for whoever proposed it.
@@ -426,6 +437,7 @@ impl State {
         let of_plugin = self.tells_of_plugin(signed.entry);
         let applied = self.take(signed.entry)?;
         self.close();
+        self.release_names();
         self.note(&signed, before, change);
         let of_plugin = of_plugin.filter(|_| before < self.epoch);
         self.note_plugins(&signed, of_plugin);
@@ -493,6 +505,7 @@ impl State {
             Entry::PausePlugin { plugin, node, reason } => self.pause_plugin(*plugin, *node, reason),
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change),
+            Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
             // Taken apart before, and never one in another.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

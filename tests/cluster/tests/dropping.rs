@@ -1,4 +1,4 @@
-//! A dropped keyspace is gone on every node, also on one that was away, and its name can be used again at once.
+//! A dropped keyspace is gone on every node, also on one that was away, and its name is held until then.
 
 use crate::plugins_life::{ask, done, refusal};
 use mks_client::{key, put_request};
@@ -39,7 +39,7 @@ async fn a_dropped_keyspace_is_deleted_everywhere_and_nothing_of_it_returns_unde
     let changed = ask(&cluster, 1, &["keyspace", "drop", "trial", "--yes", "--planned-in", &epoch]);
     assert_eq!(refusal(&changed).0, "STALE_PLAN", "{changed:?}");
     let dropped = done(&ask(&cluster, 1, &["keyspace", "drop", "trial", "--yes"]));
-    assert_eq!(dropped["dropped"], true, "{dropped}");
+    assert_eq!((&dropped["dropped"], &dropped["waits"]), (&true.into(), &[3].into()), "{dropped}");
     let late = put_request(key("trial", "key 0"), "late");
     for id in 1..=2 {
         let unknown = async |cluster: &Cluster| {
@@ -48,10 +48,13 @@ async fn a_dropped_keyspace_is_deleted_everywhere_and_nothing_of_it_returns_unde
         cluster.eventually("late writes are refused", unknown).await;
     }
 
-    let again = done(&ask(&cluster, 2, &["keyspace", "create", "trial", "--resolver", "lww"]));
-    assert!(again["id"].as_u64() > dropped["id"].as_u64(), "{again} after {dropped}");
+    let create = ["keyspace", "create", "trial", "--resolver", "lww"];
+    let (reason, message) = refusal(&ask(&cluster, 2, &create));
+    assert!(reason == "NAME_HELD" && message.contains("n3"), "{reason}: {message}");
     cluster.node_mut(3).start();
     cluster.wait_ready();
+    let again = done(&ask(&cluster, 2, &create));
+    assert!(again["id"].as_u64() > dropped["id"].as_u64(), "{again} after {dropped}");
     for id in 1..=3 {
         let empty = async |cluster: &Cluster| records(cluster, id) == 1;
         cluster.eventually(&format!("node {id} holds no record of it"), empty).await;

@@ -1,11 +1,12 @@
-//! A keyspace that an operator creates and drops beside that of the run, while clients write to it: also those that
-//! have not heard that it is gone. What they are told is no part of the history.
+//! A keyspace that an operator creates, drops and creates again beside that of the run. Clients write to it, also
+//! through nodes that have not heard that it is gone. The replies are no part of the history.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
+use crate::mutation::Mutation;
 use crate::plan::{Plan, part};
 use crate::rules::LWW_CODE;
-use crate::world::World;
+use crate::world::{Event, World};
 use mks_logic::cluster::{Entry, Keyspace};
 use mks_logic::event::{Input, Ticket};
 use mks_logic::id::{Key, KeyspaceId, NodeId};
@@ -14,7 +15,7 @@ use mks_logic::request::{Operation, Request};
 
 /// Runs with such a keyspace, percent.
 const DROPS_PERCENT: u64 = 12;
-const NAME: &str = "trial";
+pub(crate) const NAME: &str = "trial";
 /// Tickets of its clients begin here.
 const TICKETS: u64 = 1 << 62;
 /// Keys that they write to, and writes at the same time.
@@ -37,38 +38,71 @@ impl Plan {
 }
 
 impl World {
-    /// The operator does something with the keyspace, and clients write to the latest one that they know.
+    /// The operator creates the keyspace, or drops it and creates it again. Clients write to it.
     pub(crate) fn trial(&mut self, number: u64) {
         let state = &self.site.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        if known.is_none() {
-            let (n, r, w) = self.site.plan.quorums;
-            let keyspace = Keyspace {
-                name: NAME.into(),
-                n,
-                r,
-                w,
-                durability: self.site.plan.durability,
-                ttl_ms: 0,
-                resolver: "lww".into(),
-                resolver_hash: LWW_CODE,
-                causal: false,
-                quarantined: false,
-                role: Role::Resolver,
-            };
-            self.propose(Entry::CreateKeyspace { keyspace });
-        } else if number.is_multiple_of(3) {
-            self.propose(Entry::DropKeyspace { keyspace: NAME.into(), seen: None });
-        }
         // The latest id is that of a keyspace of the run, as long as there was no other one.
-        let was_trial = known == Some(latest) || self.site.log.state.is_dropped(latest);
-        for i in (0..WRITES).filter(|_| was_trial) {
-            let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());
-            let key = Key { keyspace: latest, partition_key: partition_key.into(), sort_key };
-            let value = (number ^ i).to_be_bytes().to_vec().into();
-            let ticket = Ticket(TICKETS + self.site.now_us * WRITES + i);
+        let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
+        if known.is_none() {
+            self.propose(self.trial_entry());
+        } else if number.is_multiple_of(3) {
+            self.replace_trial(number);
+        }
+        for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.site.plan.machines());
-            self.step(node, Input::Client { ticket, request: Request::new(Operation::Put { key, value }) });
+            // A node resolves the name with its own state. Some requests were resolved before the drop.
+            let resolved = self.site.machine(node).state.keyspace(NAME).map(|(id, _)| id);
+            let Some(keyspace) = resolved.or(late_id) else { continue };
+            let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());
+            let key = Key { keyspace, partition_key: partition_key.into(), sort_key };
+            let value = (number ^ i).to_be_bytes().to_vec().into();
+            let request =
+                Request { quorum: i.is_multiple_of(2).then_some(1), ..Request::new(Operation::Put { key, value }) };
+            let ticket = Ticket(TICKETS + self.site.now_us * WRITES + i);
+            self.step(node, Input::Client { ticket, request });
+        }
+    }
+
+    /// Drops the keyspace and asks for its name again, often while one node hears nothing of the epoch log.
+    fn replace_trial(&mut self, number: u64) {
+        let plan = &self.site.plan;
+        let (deaf, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.site.now_us + 3 * plan.every_us);
+        let again_us = 3 * plan.lag_us;
+        if number >> 40 & 1 == 1 {
+            let machine = self.machine(deaf);
+            machine.deaf_until = machine.deaf_until.max(until);
+        }
+        self.propose(Entry::DropKeyspace { keyspace: NAME.into(), seen: None });
+        self.schedule(again_us, Event::Propose(Box::new(self.trial_entry())));
+    }
+
+    fn trial_entry(&self) -> Entry {
+        let (n, r, w) = self.site.plan.quorums;
+        let keyspace = Keyspace {
+            name: NAME.into(),
+            n,
+            r,
+            w,
+            durability: self.site.plan.durability,
+            ttl_ms: 0,
+            resolver: "lww".into(),
+            resolver_hash: LWW_CODE,
+            causal: false,
+            quarantined: false,
+            role: Role::Resolver,
+        };
+        Entry::CreateKeyspace { keyspace }
+    }
+
+    /// A deliberate bug: the log hears that all members have applied a drop, whether they have or not.
+    pub(crate) fn free_name_early(&mut self) {
+        let held = self.site.log.state.held_names.get(NAME);
+        let Some(held) = held.filter(|_| self.site.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {
+            return;
+        };
+        for node in held.waits {
+            self.propose(Entry::DropsApplied { node, epoch: held.dropped_in });
         }
     }
 }

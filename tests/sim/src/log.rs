@@ -249,6 +249,9 @@ impl World {
                 self.retire(*node);
             }
         }
+        if matches!(entry, Entry::DropKeyspace { .. }) {
+            self.free_name_early();
+        }
         self.site.log.entries.push(entry);
         let state = Arc::clone(&self.site.log.state);
         self.site.log.states.push(state);

@@ -112,6 +112,8 @@ mutations! {
     NothingDropped, "nothing-dropped";
     /// A node keeps what it holds of dropped keyspaces.
     DroppedKept, "dropped-kept";
+    /// The name of a dropped keyspace is used again before all members have applied the drop.
+    NameFreedEarly, "name-freed-early";
     /// An owner purges what is closed before all have confirmed it.
     PurgeEarly, "purge-early";
     /// A node says that it is drained of an epoch while it keeps hints of it.

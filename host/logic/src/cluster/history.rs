@@ -83,7 +83,7 @@ impl Entry {
             | Self::BeginCopies { .. }
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
-            Self::Drained { .. } | Self::Confirm { .. } | Self::Rid { .. } => return None,
+            Self::Drained { .. } | Self::Confirm { .. } | Self::Rid { .. } | Self::DropsApplied { .. } => return None,
             // Their names must be looked up first: `State::tells_of_plugin`.
             Self::InstallPlugin { .. }
             | Self::HoldPlugin { .. }

@@ -1,8 +1,8 @@
 //! Keyspaces: how they are created, altered and dropped.
 //!
-//! A dropped keyspace leaves no trace but its id, which no other keyspace gets. So a node can tell a keyspace that was
-//! dropped from one that it has not heard of yet ([`State::is_dropped`]), and data that arrives late belongs to
-//! nothing.
+//! No other keyspace gets the id of a dropped one. So a node can tell a keyspace that was dropped from one that it has
+//! not heard of yet ([`State::is_dropped`]), and data that arrives late belongs to nothing. The name is free again when
+//! every member has applied the drop.
 
 use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, Refusal, State};
 use crate::id::KeyspaceId;
@@ -29,6 +29,7 @@ impl State {
         if self.keyspace(&keyspace.name).is_some() {
             return Err(Refusal::KeyspaceExists(keyspace.name.clone()));
         }
+        self.check_name_free(&keyspace.name)?;
         if self.keyspaces.len() >= KEYSPACES_MAX {
             return Err(Refusal::Invalid(format!(
                 "the cluster has {KEYSPACES_MAX} keyspaces, which is the limit; nothing was created"
@@ -98,6 +99,7 @@ impl State {
                 "keyspace {name:?} can't be dropped: clients use it when they name no keyspace. Delete its keys instead"
             )));
         }
+        self.hold_name(name)?;
         self.keyspaces.remove(&id);
         self.shadows.remove(&id);
         self.wanted.remove(&id);

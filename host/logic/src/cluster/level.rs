@@ -15,7 +15,11 @@ use alloc::format;
 /// - 1: a state is stored with its level in front; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
 ///   [`QUERIES_LEVEL`].
 /// - 2: [`ACCESS_LEVEL`].
-pub const LEVEL: u32 = 2;
+/// - 3: [`HELD_NAMES_LEVEL`].
+pub const LEVEL: u32 = 3;
+
+/// From this level on, the name of a dropped keyspace is held until every member has applied the drop.
+pub const HELD_NAMES_LEVEL: u32 = 3;
 
 /// From this level on, the cluster can have users, and peers must prove the cluster key by challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;

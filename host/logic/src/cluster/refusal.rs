@@ -110,6 +110,19 @@ pub enum Refusal {
     /// The author of a change has lost the right to make it.
     #[error("permission denied: the right `users` was revoked before this change. Nothing was changed")]
     Forbidden,
+    /// A keyspace of that name was dropped, and some members have not applied the drop.
+    #[error(
+        "the name {keyspace:?} can't be used again yet: {} may still serve the dropped keyspace, and writes through \
+         them would be lost. Nothing was created. Start or reconnect these members, declare them dead, or choose \
+         another name",
+        listed(waits)
+    )]
+    NameHeld {
+        /// The name.
+        keyspace: String,
+        /// The members that have not applied the drop.
+        waits: Vec<NodeId>,
+    },
 }
 
 impl Refusal {

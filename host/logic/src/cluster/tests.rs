@@ -369,6 +369,7 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
         2 => keyspaces.clone().prop_map(|(name, n, r, w)| create(name, n, r, w)),
         2 => keyspaces.clone().prop_map(|(name, n, r, w)| alter(name, n, r, w)),
         1 => keyspaces.prop_map(|(name, ..)| Entry::DropKeyspace { keyspace: name.into(), seen: None }),
+        1 => (1u64..6, 0u64..20).prop_map(|(node, at)| Entry::DropsApplied { node: NodeId(node), epoch: Epoch(at) }),
         1 => Just(Entry::Advance),
         4 => wishes().prop_map(|wish| Entry::Change { wish, seen: None }),
         2 => (0u64..3, 1u64..6, 0u16..16).prop_map(|(change, node, p)| {
@@ -397,6 +398,10 @@ fn check_invariants(state: &State) {
     assert!(state.members.values().all(|m| m.incarnation.0 > 0 && m.directory != 0 && m.opening != 0));
     assert!(state.members.iter().all(|(id, m)| !state.superseded.get(id).is_some_and(|s| s.contains(&m.opening))));
     assert!(state.keyspaces.keys().all(|id| id.0 < state.keyspace_next));
+    for (name, held) in &state.held_names {
+        assert!(state.keyspace(name).is_none() && !held.waits.is_empty());
+        assert!(held.waits.iter().all(|node| state.has_living(*node)));
+    }
     match &state.ring {
         None => assert!(state.keyspaces.is_empty()),
         Some(ring) => {

@@ -99,6 +99,8 @@ pub(super) struct Moves {
     change: u64,
     /// See [`crate::cluster::Change::closing`].
     closing: Option<Epoch>,
+    /// The epoch of the latest drop of a keyspace that this node has yet to report as applied.
+    unreported_drop: Option<Epoch>,
     /// A power cut does not bring this node back to before this epoch: only then others may count on its being there.
     durable: Epoch,
     flushing: bool,
@@ -126,6 +128,7 @@ impl Default for Moves {
         Self {
             change: 0,
             closing: None,
+            unreported_drop: None,
             durable: Epoch(0),
             flushing: false,
             before: JobId(0),
@@ -287,8 +290,7 @@ impl Node {
         let moves = &self.moves;
         let survey = if let Survey::Due(at) = moves.survey { Some(at) } else { None };
         let survey = survey.filter(|_| self.state.ring.is_some());
-        let flush = moves.closing.is_some_and(|closing| closing > moves.durable) && !moves.flushing;
-        let ask = (flush || self.entry_due().is_some()).then_some(moves.ask_at);
+        let ask = (self.epoch_to_flush().is_some() || self.entries_due().next().is_some()).then_some(moves.ask_at);
         let waits = |progress: &Progress| (progress.phase == Phase::Waiting).then_some(progress.at);
         let ins = moves.ins.values().filter_map(|one| waits(&one.progress));
         let outs = moves.outs.values().filter_map(|one| waits(&one.progress));
@@ -310,16 +312,8 @@ impl Node {
                 self.move_job(step, For::Survey, MoveWork::Survey);
             }
         }
-        let closing = self.moves.closing.filter(|closing| *closing > self.moves.durable);
-        if let Some(closing) = closing.filter(|_| !self.moves.flushing && self.moves.ask_at <= now) {
-            self.moves.flushing = true;
-            self.move_job(step, For::Epoch(closing), MoveWork::Flush);
-        }
-        if self.moves.ask_at <= now
-            && let Some(entry) = self.entry_due()
-        {
-            self.moves.ask_at = now + self.limits.move_retry_ms * 1_000;
-            step.out.push(Effect::Propose { entry });
+        if self.moves.ask_at <= now {
+            self.report(step);
         }
         let due = |progress: &Progress| progress.phase == Phase::Waiting && progress.at <= now;
         let ins = self.moves.ins.iter().filter(|(_, one)| due(&one.progress)).map(|(partition, _)| *partition);
@@ -345,8 +339,31 @@ impl Node {
         step.out.push(Effect::Move(MoveJob { job, work }));
     }
 
+    /// The epoch that must survive a power cut before this node may report it: that of a closing, or of a drop.
+    fn epoch_to_flush(&self) -> Option<Epoch> {
+        let latest = self.moves.closing.max(self.moves.unreported_drop);
+        latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
+    }
+
+    fn report(&mut self, step: &mut Step<'_>) {
+        if let Some(epoch) = self.epoch_to_flush() {
+            self.moves.flushing = true;
+            self.move_job(step, For::Epoch(epoch), MoveWork::Flush);
+        }
+        for entry in self.entries_due() {
+            self.moves.ask_at = step.now.mono_us + self.limits.move_retry_ms * 1_000;
+            step.out.push(Effect::Propose { entry });
+        }
+    }
+
     /// What the epoch log should hear from this node.
-    fn entry_due(&self) -> Option<Entry> {
+    fn entries_due(&self) -> impl Iterator<Item = Entry> + use<> {
+        let drop = self.moves.unreported_drop.filter(|epoch| *epoch <= self.moves.durable);
+        let drops = drop.map(|epoch| Entry::DropsApplied { node: self.me, epoch });
+        drops.into_iter().chain(self.change_entry())
+    }
+
+    fn change_entry(&self) -> Option<Entry> {
         let (me, moves) = (self.me, &self.moves);
         self.state.members.get(&me).filter(|_| self.incarnation.0 != 0)?;
         if let Some(change) = &self.state.change {

@@ -166,6 +166,9 @@ reasons! {
     /// A keyspace of that name exists, or a plugin of that name and version with other content.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";
+    /// A keyspace of that name was dropped, and some members have not applied the drop.
+    NameHeld = "NAME_HELD", FailedPrecondition, CONFLICT, No,
+        "Start the members that the message names, or choose another name.";
     /// No resolver, or no data type, has that name.
     UnknownResolver = "UNKNOWN_RESOLVER", FailedPrecondition, NOT_FOUND, No,
         "Correct the name, or install the plugin.";

@@ -78,7 +78,8 @@ impl AdminService {
     async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, request) = signed(request);
         let keyspace = self.new_keyspace(named(request.keyspace)?)?;
-        match self.propose(sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?).await? {
+        let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
+        match self.propose_with_free_name(&keyspace.name, entry).await? {
             Applied::Keyspace(id) => {
                 self.handle.plugins.prepare(&keyspace).await;
                 Ok(self.keyspace_response(id, &keyspace, keyspace.copies()))
@@ -510,6 +511,7 @@ fn keyspace_response(id: KeyspaceId, (keyspace, wanted): (&Keyspace, Copies), ep
             w: wanted.w.into(),
         }),
         plan: None,
+        waits: Vec::new(),
     }
 }
 

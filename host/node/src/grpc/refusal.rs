@@ -14,6 +14,7 @@ impl From<Refusal> for Fault {
             Refusal::NodeUnknown { .. } | Refusal::Removed { .. } => Reason::UnknownNode,
             Refusal::Stale { .. } => Reason::StalePlan,
             Refusal::KeyspaceExists(_) => Reason::Exists,
+            Refusal::NameHeld { .. } => Reason::NameHeld,
             Refusal::KeyspaceUnknown(_) => Reason::UnknownKeyspace,
             Refusal::PluginUnknown(_) => Reason::UnknownPlugin,
             Refusal::PluginExists { .. } => Reason::Exists,

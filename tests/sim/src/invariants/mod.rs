@@ -20,6 +20,7 @@ mod order;
 mod outlines;
 mod phantoms;
 mod ranges;
+mod replaced;
 mod replies;
 mod rights;
 mod scrub;
@@ -150,6 +151,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<outlines::Outlines>::default(),
         Box::<phantoms::Phantoms>::default(),
         Box::<ranges::Ranges>::default(),
+        Box::<replaced::Replaced>::default(),
         Box::<replies::Replies>::default(),
         Box::<rights::Rights>::default(),
         Box::<scrub::Scrub>::default(),

@@ -38,3 +38,54 @@ fn a_change_does_not_wait_for_copies_of_a_dropped_keyspace() {
     assert!(state.change.as_ref().is_none_or(|change| change.waits.is_empty() && change.copies.is_empty()));
     check_invariants(&state);
 }
+
+fn held_for(state: &State, name: &str) -> Vec<u64> {
+    match state.clone().apply(&create(name, 1, 1, 1)) {
+        Err(Refusal::NameHeld { waits, .. }) => waits.iter().map(|node| node.0).collect(),
+        other => other.map(|_| Vec::new()).unwrap(),
+    }
+}
+
+#[test]
+fn a_name_is_held_until_each_member_has_applied_its_drop_or_is_dead() {
+    let mut state = formed();
+    state.level = HELD_NAMES_LEVEL;
+    for entry in [create("a", 1, 1, 1), create("b", 1, 1, 1), drop_of("a")] {
+        state.apply(&entry).unwrap();
+    }
+    let first = state.epoch;
+    state.apply(&drop_of("b")).unwrap();
+    let applied = |node, epoch| Entry::DropsApplied { node: NodeId(node), epoch };
+    state.apply(&applied(1, state.epoch)).unwrap();
+    state.apply(&applied(2, first)).unwrap();
+    check_refusal("n2 has said so", &state, &applied(2, first), Why::Order("waits for n2"));
+    assert_eq!((held_for(&state, "a"), held_for(&state, "b"), held_for(&state, "c")), (vec![3], vec![2, 3], vec![]));
+    assert_eq!(state.unreported_drop(NodeId(2)), Some(state.epoch));
+
+    state.apply(&open(4, 41)).unwrap();
+    let replace = Wish::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
+    state.apply(&Entry::Change { wish: replace, seen: None }).unwrap();
+    assert_eq!((held_for(&state, "a"), held_for(&state, "b")), (vec![], vec![2]));
+}
+
+#[test]
+fn the_number_of_held_names_is_bounded() {
+    let mut state = formed();
+    state.level = HELD_NAMES_LEVEL;
+    let held = HeldName { dropped_in: state.epoch, waits: [NodeId(3)].into() };
+    state.held_names = (0..held_names::HELD_NAMES_MAX).map(|i| (format!("k{i}"), held.clone())).collect();
+    state.apply(&create("a", 1, 1, 1)).unwrap();
+    check_refusal("n3 is away", &state, &drop_of("a"), Why::Invalid("4096"));
+}
+
+/// Nodes store these bytes, so later releases must read them.
+#[test]
+fn held_names_keep_their_stored_form() {
+    let entry = Entry::DropsApplied { node: NodeId(2), epoch: Epoch(300) };
+    assert_eq!(postcard::to_allocvec(&entry).unwrap(), [28, 2, 172, 2]);
+    let held = HeldName { dropped_in: Epoch(300), waits: [NodeId(2), NodeId(5)].into() };
+    let state = State { held_names: [("a".into(), held)].into(), ..State::default() };
+    let before = postcard::to_allocvec(&State::default()).unwrap();
+    let (_, earlier_fields) = before.split_last().unwrap();
+    assert_eq!(postcard::to_allocvec(&state).unwrap(), [earlier_fields, &[1, 1, b'a', 172, 2, 2, 2, 5]].concat());
+}

@@ -30,6 +30,11 @@ impl Sweep {
 impl Node {
     /// A keyspace may have been dropped. After a start the disk may still hold some of those that were dropped before.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
+        let unreported = self.state.unreported_drop(self.me);
+        if unreported > self.moves.unreported_drop {
+            self.moves.ask_at = now;
+        }
+        self.moves.unreported_drop = unreported;
         let dropped = self.state.dropped_keyspaces();
         if dropped > self.moves.sweep.dropped {
             (self.moves.sweep.dropped, self.moves.sweep.at) = (dropped, Some(now));

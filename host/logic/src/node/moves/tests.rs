@@ -463,3 +463,18 @@ fn a_damaged_record_that_only_others_own_is_removed_when_the_scrub_finds_it() {
     town.pass(20_000);
     assert!(!is_there(&town));
 }
+
+#[test]
+fn a_node_reports_a_drop_only_when_a_power_cut_can_not_undo_it() {
+    let mut town = Town::new(&limits());
+    town.state.level = crate::cluster::HELD_NAMES_LEVEL;
+    let keyspace = Keyspace { name: "trial".into(), ..town.state.keyspaces[&LWW].clone() };
+    town.apply(&Entry::CreateKeyspace { keyspace });
+    town.disk(3).fail(Some(StoreError::Io("no fsync".into())));
+    town.apply(&Entry::DropKeyspace { keyspace: "trial".into(), seen: None });
+    town.pass(5_000);
+    assert_eq!(town.state.held_names["trial"].waits, [NodeId(3)].into());
+    town.disk(3).fail(None);
+    town.pass(5_000);
+    assert!(town.state.held_names.is_empty());
+}

@@ -1,0 +1,71 @@
+//! The name of a dropped keyspace is held until every member has applied the drop.
+//!
+//! A member that has not applied it still resolves the name to the old id. If the name were used again, that member
+//! would acknowledge writes for the new keyspace and store them in the old one.
+
+use super::{Applied, HELD_NAMES_LEVEL, Refusal, State};
+use crate::id::{Epoch, NodeId};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::ToString;
+use core::mem::take;
+use serde::{Deserialize, Serialize};
+
+/// Most names that are held at once. All of them travel in every snapshot.
+pub(super) const HELD_NAMES_MAX: usize = 4_096;
+
+/// Why the name of a dropped keyspace can't be used again yet.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HeldName {
+    /// The epoch that the drop began.
+    pub dropped_in: Epoch,
+    /// Living members that have not reported the drop as applied. Never empty.
+    pub waits: BTreeSet<NodeId>,
+}
+
+impl State {
+    /// The epoch of the latest drop that this member has yet to report as applied.
+    #[must_use]
+    pub fn unreported_drop(&self, node: NodeId) -> Option<Epoch> {
+        self.held_names.values().filter(|held| held.waits.contains(&node)).map(|held| held.dropped_in).max()
+    }
+
+    pub(super) fn check_name_free(&self, name: &str) -> Result<(), Refusal> {
+        let Some(held) = self.held_names.get(name) else { return Ok(()) };
+        Err(Refusal::NameHeld { keyspace: name.to_string(), waits: held.waits.iter().copied().collect() })
+    }
+
+    /// Holds the name of a keyspace whose drop begins the next epoch.
+    pub(super) fn hold_name(&mut self, name: &str) -> Result<(), Refusal> {
+        if self.level < HELD_NAMES_LEVEL {
+            return Ok(());
+        }
+        if self.held_names.len() >= HELD_NAMES_MAX {
+            return Err(Refusal::Invalid(format!(
+                "{HELD_NAMES_MAX} drops of keyspaces wait for members that are down, which is the limit. Nothing was \
+                 dropped; start these members, or declare them dead"
+            )));
+        }
+        let waits = self.members.keys().copied().filter(|node| self.has_living(*node)).collect();
+        self.held_names.insert(name.to_string(), HeldName { dropped_in: Epoch(self.epoch.0 + 1), waits });
+        Ok(())
+    }
+
+    pub(super) fn drops_applied(&mut self, node: NodeId, epoch: Epoch) -> Result<Applied, Refusal> {
+        let covered = self.held_names.values_mut().filter(|held| held.dropped_in <= epoch);
+        match covered.map(|held| held.waits.remove(&node)).filter(|removed| *removed).count() {
+            0 => Err(Refusal::Order(format!("no drop up to epoch {epoch} waits for {node}"))),
+            _ => Ok(Applied::Done),
+        }
+    }
+
+    /// Frees the names that wait for no living member.
+    pub(super) fn release_names(&mut self) {
+        let mut names = take(&mut self.held_names);
+        names.retain(|_, held| {
+            held.waits.retain(|node| self.has_living(*node));
+            !held.waits.is_empty()
+        });
+        self.held_names = names;
+    }
+}
