@@ -59,6 +59,9 @@ pub(super) struct WriteArgs {
     /// Request id, 32 hex digits or a UUID: a retry with the same id through the same node is applied once
     #[arg(long, value_parser = units::request_id, value_name = "ID")]
     request_id: Option<[u8; 16]>,
+    /// The request id was sent before, from another machine or by another user. Matters for data types
+    #[arg(long, requires = "request_id")]
+    retried: bool,
     /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
     /// may miss the write until they have delivered it
     #[arg(long)]
@@ -87,15 +90,15 @@ impl WriteArgs {
             ttl_ms: ttl.map(millis),
             request_id: self.request_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
             sloppy: self.sloppy,
-            retried: false,
+            retried: self.retried,
             node_confirms: self.node_confirms.unwrap_or_default(),
             expires_ms: None,
             session: Bytes::new(),
         }
     }
 
-    pub(super) const fn has_request_id(&self) -> bool {
-        self.request_id.is_some()
+    pub(super) const fn request_id(&self) -> Option<[u8; 16]> {
+        self.request_id
     }
 }
 
@@ -309,6 +312,7 @@ mod tests {
             durability: None,
             deadline: None,
             request_id: None,
+            retried: false,
             sloppy: false,
             node_confirms: None,
         };

@@ -8,6 +8,7 @@ mod units;
 mod json_lines;
 mod state_file;
 mod credentials;
+mod sent_ids;
 
 mod access;
 

@@ -3,6 +3,7 @@
 use crate::data::{KeyArgs, ReadArgs, WriteArgs, with_written};
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::sent_ids;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -134,7 +135,7 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
             return output.result(&json!({ "members": members }), |_| members.join("\n"));
         }
     };
-    if args.items.len() > 1 && args.write.has_request_id() {
+    if args.items.len() > 1 && args.write.request_id().is_some() {
         return Err(Failure::Usage("--request-id identifies one operation: name one item, or leave the id out".into()));
     }
     let mut done = Vec::with_capacity(args.items.len());
@@ -155,8 +156,9 @@ async fn operate(
     write: &WriteArgs,
     operation: String,
 ) -> Result<ApplyResponse, Failure> {
-    let options = Some(write.options(None, None));
-    let request = ApplyRequest { key: Some(key.key()), operation: operation.into(), options };
+    let mut options = write.options(None, None);
+    options.retried |= write.request_id().is_some_and(sent_ids::may_be_retry);
+    let request = ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) };
     Ok(client.apply(request).await?)
 }
 

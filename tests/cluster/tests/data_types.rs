@@ -3,7 +3,7 @@
 use mks_client::{Channel, Client, Error, Retry, delete_request, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, KeyspaceDefinition, ViewRequest, WriteOptions};
-use mks_tests_cluster::{Cluster, mks_at};
+use mks_tests_cluster::{Cluster, mks_at, mks_binary, run};
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -240,4 +240,33 @@ async fn counters_and_sets_have_commands_of_their_own() {
     tags(&["rm", "post", "green"]);
     assert_eq!(tags(&["members", "post"])["members"], serde_json::json!(["dark blue", "red"]));
     assert_eq!(tags(&["members", "nobody"])["members"], serde_json::json!([]));
+}
+
+#[test]
+fn a_command_that_is_repeated_through_another_node_counts_once() {
+    let mut cluster = Cluster::of(3);
+    json(&cluster.addresses(), &["keyspace", "create", "hits", "--datatype", "pn-counter"]);
+    let add = |cluster: &Cluster, node: u64, machine: &str, more: &str| {
+        let line = format!(
+            "XDG_STATE_HOME={} {} --addr {} counter add page --keyspace hits --request-id {:032x} {more}",
+            cluster.path(machine).display(),
+            mks_binary().display(),
+            cluster.node(node).client_address(),
+            7
+        );
+        run("sh", &["-c", &line], b"")
+    };
+    cluster.node_mut(3).kill();
+    assert_eq!(add(&cluster, 1, "here", "").status, 0, "a first attempt does not wait for a node that is down");
+    // Node 3 lacks the operation, and the node with its hint is down.
+    cluster.node_mut(1).kill();
+    cluster.node_mut(3).start();
+    cluster.node_mut(3).wait_ready();
+    for (node, machine, more) in [(3, "here", "--deadline 2s"), (2, "there", "--deadline 2s --retried")] {
+        let again = add(&cluster, node, machine, more);
+        assert!([0, 4].contains(&again.status), "{again:?}");
+    }
+    cluster.node_mut(1).start();
+    cluster.wait_ready();
+    assert_eq!(json(&cluster.addresses(), &["counter", "get", "page", "--keyspace", "hits", "--r", "3"])["value"], 1);
 }
