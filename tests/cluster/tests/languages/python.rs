@@ -67,14 +67,49 @@ fn a_python_client_gets_in_with_a_token_or_a_certificate_and_not_without() {
     python("python_with_tls", &cluster, "secure.py", &[&cluster.addresses(), certs.to_str().unwrap(), &token]);
 }
 
+fn manual() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients")
+}
+
+/// The first block of this kind on the page for Python.
+fn block(kind: &str) -> String {
+    let page = std::fs::read_to_string(manual().join("python.md")).unwrap();
+    page.split_once(&format!("```{kind}\n")).unwrap().1.split_once("```").unwrap().0.to_owned()
+}
+
+/// Runs a program that takes the arguments of the example.
+fn example_prints(test: &str, cluster: &Cluster, source: &str, expected: &str) {
+    let (program, config) = (cluster.path("notes.py"), manual().join("retry-all.json"));
+    std::fs::write(&program, source).unwrap();
+    prints(test, cluster, &program, &[&cluster.addresses(), &config.to_string_lossy()], expected);
+}
+
 #[test]
 fn the_python_example_of_the_manual_prints_what_its_page_shows() {
+    example_prints("the_python_example_of_the_manual", &Cluster::of(3), &block("python"), &block("text"));
+}
+
+#[test]
+fn the_watch_of_the_python_example_leaves_a_frozen_node() {
     let cluster = Cluster::of(3);
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients");
-    let page = std::fs::read_to_string(docs.join("python.md")).unwrap();
-    let block = |kind: &str| page.split_once(&format!("```{kind}\n")).unwrap().1.split_once("```").unwrap().0;
-    let (program, config) = (cluster.path("notes.py"), docs.join("retry-all.json"));
-    std::fs::write(&program, block("python")).unwrap();
-    let arguments = [&cluster.addresses(), &*config.to_string_lossy()];
-    prints("the_python_example_of_the_manual", &cluster, &program, &arguments, block("text"));
+    let example = block("python");
+    let (definitions, _) = example.split_once("for day in").unwrap();
+    // Several watches, so that the frozen node has one also where calls are spread over the nodes.
+    let steps = format!(
+        "import os, signal, uuid
+assert uuid.UUID(bytes=request_id()).version == 7
+watches = [watch(b'') for _ in range(3)]
+for one in watches:
+    put(b'before')
+    next(message for message in one if message.live)
+os.kill({pid}, signal.SIGSTOP)
+kv_pb2_grpc.KvStub(grpc.insecure_channel('{writer}')).Put(kv.PutRequest(key=NOTES, value=b'after'), timeout=20)
+for one in watches:
+    next(message for message in one if any(not change.item.sort_key for change in message.changes))
+os.kill({pid}, signal.SIGCONT)
+print('fine')",
+        pid = cluster.node(1).pid(),
+        writer = cluster.node(2).client_address()
+    );
+    example_prints("the_watch_of_the_python_example", &cluster, &format!("{definitions}{steps}\n"), "fine");
 }
