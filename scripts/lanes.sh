@@ -17,7 +17,7 @@ declare -A lane_pattern=(
 need_lane_tools() {
   case $1 in
     product)
-      need_programs xz:xz-utils
+      need_programs xz:xz-utils script:bsdutils
       # For power cuts and network partitions. A user who can't have them skips these tests.
       ! can_install || need_programs fusermount3:fuse3
       [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables

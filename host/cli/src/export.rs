@@ -5,7 +5,7 @@
 
 use crate::data::ReadArgs;
 use crate::failure::Failure;
-use crate::output::{Output, progress};
+use crate::output::{Output, Stdout, progress};
 use crate::{state_file, units};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
@@ -98,7 +98,7 @@ impl Target {
             if args.resume {
                 return Err(Failure::Usage("--resume needs the file of the interrupted export".to_owned()));
             }
-            return Ok(Self { out: Box::new(BufWriter::new(std::io::stdout())), file: None, saved: new });
+            return Ok(Self { out: Box::new(BufWriter::new(Stdout::new())), file: None, saved: new });
         }
         let (path, shown) = (saved_path(&args.file), args.file.display());
         let saved = if args.resume {

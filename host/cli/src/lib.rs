@@ -3,6 +3,7 @@
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
 mod failure;
+mod terminal;
 mod output;
 mod units;
 mod json_lines;
@@ -106,7 +107,7 @@ enum Command {
     Start(Box<start::StartArgs>),
     /// Store a value
     Put(data::PutArgs),
-    /// Read a value; its bytes go to stdout unchanged
+    /// Read a value; its bytes go to a pipe or a file unchanged
     Get(data::GetArgs),
     /// Delete a key; an absent key is no error
     Del(data::DeleteArgs),

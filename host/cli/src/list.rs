@@ -3,20 +3,18 @@
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, table};
+use crate::terminal::{readable, shortened};
 use crate::units;
 use bytes::Bytes;
 use clap::Args;
 use mks::items::{Detail, json, token_text};
 use mks_client::Client;
-use mks_proto::context_text;
 use mks_proto::v1::{Item, Key, RangeRequest, ScanRequest, Show, Version};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 
 /// Items of one request.
 const PAGE_ITEMS: u32 = 1_000;
-/// Characters of a value in a table.
-const VALUE_CHARS: usize = 60;
 
 /// What both commands show.
 #[derive(Clone, Debug, Args)]
@@ -177,33 +175,4 @@ fn finish((count, only): (u64, bool), next: &Bytes, output: &Output) -> Result<(
         None => output.remark(&units::keys(count)),
     }
     Ok(())
-}
-
-/// Text as it is, but for what would move the cursor of a terminal; other bytes as base64.
-pub(super) fn readable(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => {
-            text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
-        }
-        Err(_) => format!("base64:{}", context_text::to_text(bytes)),
-    }
-}
-
-fn shortened(text: String) -> String {
-    match text.char_indices().nth(VALUE_CHARS) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_a_terminal_would_obey_is_escaped() {
-        assert_eq!(readable("grüße\n\u{1b}[2J".as_bytes()), "grüße\\n\\u{1b}[2J");
-        assert_eq!(readable(b"\xff"), "base64:_w");
-        assert_eq!(shortened("ä".repeat(VALUE_CHARS + 1)).chars().count(), VALUE_CHARS + 1);
-    }
 }

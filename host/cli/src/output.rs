@@ -1,12 +1,13 @@
 //! What commands print: text for people or JSON for scripts, results on stdout, everything else on stderr.
 
 use crate::failure::Failure;
+use crate::terminal::harmless;
 use comfy_table::Table;
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use serde_json::json;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{IsTerminal as _, Write};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -46,9 +47,9 @@ impl Output {
         self.raw(line.as_bytes())
     }
 
-    /// Bytes as they are.
+    /// Bytes as they are, except in a terminal.
     pub(super) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
-        let mut stdout = std::io::stdout().lock();
+        let mut stdout = Stdout::new();
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| Failure::Local(error.into()))
     }
 
@@ -63,7 +64,7 @@ impl Output {
         let (done, written) = mpsc::channel::<()>();
         let write = move || {
             // If stderr has no reader, the exit code still says that the command failed.
-            drop(writeln!(std::io::stderr(), "{text}"));
+            remark(&text);
             drop(done);
         };
         if thread::Builder::new().spawn(write).is_ok() {
@@ -76,7 +77,32 @@ impl Output {
 /// Prints a remark on stderr.
 pub(crate) fn remark(text: &str) {
     // The command goes on when stderr can't be written.
-    drop(writeln!(std::io::stderr(), "{text}"));
+    drop(writeln!(std::io::stderr(), "{}", harmless(text.as_bytes())));
+}
+
+/// Standard output. A terminal gets each write as [`harmless`] text, so a write must end where a character does.
+#[derive(Debug)]
+pub(crate) struct Stdout {
+    is_terminal: bool,
+}
+
+impl Stdout {
+    pub(crate) fn new() -> Self {
+        Self { is_terminal: std::io::stdout().is_terminal() }
+    }
+}
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        if self.is_terminal {
+            return std::io::stdout().write_all(harmless(bytes).as_bytes()).map(|()| bytes.len());
+        }
+        std::io::stdout().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        std::io::stdout().flush()
+    }
 }
 
 /// An empty table in the common style.

@@ -1,9 +1,9 @@
 //! `watch`: prints changes as they happen.
 
 use crate::failure::Failure;
-use crate::list::readable;
 use crate::output::Output;
 use crate::state_file;
+use crate::terminal::readable;
 use clap::Args;
 use mks::items::{Detail, watch_json};
 use mks_client::{Client, Siblings};

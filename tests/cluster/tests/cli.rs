@@ -98,3 +98,34 @@ fn keyspaces_are_made_and_changed_by_hand() {
     let listed = mks_json(&addresses, &["keyspace", "list"]).to_string();
     assert!(listed.contains("seats") && listed.contains("first-write-wins"), "{listed}");
 }
+
+#[test]
+fn a_terminal_obeys_no_key_and_no_value_and_a_pipe_gets_the_bytes() {
+    const HOSTILE: &str = "\u{1b}]0;title\u{7}\u{9b}2J";
+    let cluster = Cluster::of(1);
+    let at = cluster.addresses();
+    let mks = |arguments: &[&str]| mks_at(&at, arguments);
+    mks(&["keyspace", "create", "tags", "--datatype", "or-set"]);
+    for write in [&["put", "k", HOSTILE][..], &["put", HOSTILE, "v"], &["set", "add", "k", HOSTILE, "--keyspace=tags"]]
+    {
+        assert_eq!(mks(write).status, 0);
+    }
+    assert_eq!(mks(&["get", "k"]).text(), HOSTILE);
+    for command in [
+        "get k",
+        "get k --json",
+        "range k",
+        "list",
+        "list --json",
+        "watch k --existing --limit 1",
+        "export",
+        "export --format csv",
+        "set members k --keyspace tags",
+        "view k --keyspace tags",
+    ] {
+        // The progress bar on stderr moves the cursor itself.
+        let line = format!("{} --addr {at} {command} 2>/dev/null", mks_binary().display());
+        let shown = run("script", &["--quiet", "--command", &line, "/dev/null"], b"").text();
+        assert!(shown.contains("title") && !shown.contains(['\u{1b}', '\u{7}', '\u{9b}']), "{command}: {shown:?}");
+    }
+}
