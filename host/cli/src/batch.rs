@@ -13,7 +13,7 @@ use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, ErrorDetail, Key};
 use serde::Deserialize;
 use serde_json::json;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead as _, BufReader, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -97,9 +97,9 @@ struct Chunk {
     bytes: usize,
 }
 
-/// Reads lines until the next request is full; an empty chunk is the end of the input.
+/// Reads lines until the next request is full, or the next line has not arrived. An empty chunk ends the input.
 struct Reader<R> {
-    input: R,
+    input: BufReader<R>,
     line: u64,
     keyspace: String,
     items_max: usize,
@@ -107,7 +107,7 @@ struct Reader<R> {
     held_back: Option<(u64, BatchItem, usize)>,
 }
 
-impl<R: BufRead> Reader<R> {
+impl<R: Read> Reader<R> {
     fn next_chunk(&mut self) -> anyhow::Result<Chunk> {
         let mut chunk = Chunk::default();
         while chunk.items.len() < self.items_max {
@@ -123,6 +123,9 @@ impl<R: BufRead> Reader<R> {
             chunk.items.push(item);
             chunk.lines.push(line);
             chunk.bytes += bytes;
+            if !self.input.buffer().trim_ascii_start().contains(&b'\n') {
+                break;
+            }
         }
         Ok(chunk)
     }
@@ -133,7 +136,7 @@ impl<R: BufRead> Reader<R> {
             text.clear();
             self.line += 1;
             let line = self.line;
-            let read = std::io::Read::take(&mut self.input, LINE_BYTES_MAX)
+            let read = Read::take(&mut self.input, LINE_BYTES_MAX)
                 .read_line(&mut text)
                 .with_context(|| format!("line {line}: can't be read"))?;
             anyhow::ensure!((read as u64) < LINE_BYTES_MAX, "line {line}: is longer than {LINE_BYTES_MAX} bytes");
@@ -185,12 +188,13 @@ impl Tally {
 }
 
 pub(super) async fn batch(client: &Client, args: &BatchArgs, output: &Output) -> Result<(), Failure> {
-    let input: Box<dyn BufRead> = if args.file.as_os_str() == "-" {
-        Box::new(BufReader::new(std::io::stdin()))
+    let input: Box<dyn Read> = if args.file.as_os_str() == "-" {
+        Box::new(std::io::stdin())
     } else {
         let path = &args.file;
-        Box::new(BufReader::new(std::fs::File::open(path).with_context(|| format!("can't read {}", path.display()))?))
+        Box::new(std::fs::File::open(path).with_context(|| format!("can't read {}", path.display()))?)
     };
+    let input = BufReader::with_capacity(REQUEST_BYTES_MAX, input);
     let mut reader =
         Reader { input, line: 0, keyspace: args.keyspace.clone(), items_max: args.items as usize, held_back: None };
     let options = args.write.options(args.ttl, None);
@@ -254,7 +258,8 @@ mod tests {
     use super::*;
 
     fn reader(text: &str, items_max: usize) -> Reader<&[u8]> {
-        Reader { input: text.as_bytes(), line: 0, keyspace: "k".to_owned(), items_max, held_back: None }
+        let input = BufReader::with_capacity(4 * REQUEST_BYTES_MAX, text.as_bytes());
+        Reader { input, line: 0, keyspace: "k".to_owned(), items_max, held_back: None }
     }
 
     #[test]
@@ -299,6 +304,20 @@ mod tests {
         assert_eq!(reader.next_chunk().unwrap().lines, [1]);
         assert_eq!(reader.next_chunk().unwrap().lines, [2]);
         assert_eq!(reader.next_chunk().unwrap().lines, [3]);
+    }
+
+    #[test]
+    fn lines_of_an_open_pipe_do_not_wait_for_more() {
+        let (output, mut input) = std::io::pipe().unwrap();
+        std::io::Write::write_all(&mut input, b"{\"delete\":\"a\"}\n{\"delete\":\"b\"}\n\n{\"del").unwrap();
+        let mut reader = Reader {
+            input: BufReader::new(output),
+            line: 0,
+            keyspace: "k".to_owned(),
+            items_max: 500,
+            held_back: None,
+        };
+        assert_eq!(reader.next_chunk().unwrap().lines, [1, 2]);
     }
 
     #[test]

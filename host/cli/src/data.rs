@@ -2,24 +2,23 @@
 
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::units;
+use crate::units::{self, VALUE_BYTES_MAX};
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
+use mks::fault::{Fault, Reason};
 use mks_client::{Client, Durability, durability, duration};
 use mks_proto::context_text;
 use mks_proto::v1::{
     DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
-use std::io::{IsTerminal as _, Read as _};
+use std::fs::File;
+use std::io::{IsTerminal as _, Read};
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// Largest value that is read from a file or stdin; a node's own limit is usually far lower.
-const INPUT_BYTES_MAX: u64 = 1 << 30;
 
 /// The key that a command reads or changes.
 #[derive(Clone, Debug, Args)]
@@ -127,18 +126,26 @@ pub(super) struct PutArgs {
 }
 
 impl PutArgs {
-    fn value(&self) -> anyhow::Result<Bytes> {
-        let mut bytes = Vec::new();
-        match (&self.file, self.value.as_deref()) {
-            (Some(path), _) => {
-                let file = std::fs::File::open(path).with_context(|| format!("can't read {}", path.display()))?;
-                file.take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?;
-            }
-            (None, Some("-")) => drop(std::io::stdin().lock().take(INPUT_BYTES_MAX).read_to_end(&mut bytes)?),
-            (None, value) => bytes.extend_from_slice(value.unwrap_or_default().as_bytes()),
+    fn value(&self) -> Result<Bytes, Failure> {
+        let read = |input: &mut dyn Read| {
+            let mut bytes = Vec::new();
+            input.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        let bytes = match (&self.file, self.value.as_deref()) {
+            (Some(path), _) => File::open(path)
+                .and_then(|mut file| read(&mut file))
+                .with_context(|| format!("can't read {}", path.display()))?,
+            (None, Some("-")) => read(&mut std::io::stdin()).context("can't read stdin")?,
+            (None, value) => value.unwrap_or_default().into(),
+        };
+        if bytes.len() as u64 <= VALUE_BYTES_MAX {
+            return Ok(bytes.into());
         }
-        anyhow::ensure!((bytes.len() as u64) < INPUT_BYTES_MAX, "the value is 1 GiB or larger; no node accepts that");
-        Ok(bytes.into())
+        let message = format!(
+            "the value has more than {VALUE_BYTES_MAX} bytes, which no node accepts (limits.value_bytes_max). Nothing \
+             was written; split the value"
+        );
+        Err(Failure::refused(Fault::new(Reason::TooLarge, message).into()))
     }
 }
 

@@ -6,16 +6,14 @@
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
-use crate::{state_file, units};
+use crate::{export_csv, state_file, units};
 use anyhow::{Context as _, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks::items::{Detail, json};
 use mks_client::{Client, Scan};
 use mks_proto::context_text;
-use mks_proto::v1::{Item, ScanRequest, Version};
+use mks_proto::v1::{Item, ScanRequest};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
@@ -145,34 +143,17 @@ impl Target {
         for item in items {
             match self.saved.format {
                 Format::Jsonl => writeln!(self.out, "{}", json(item, Detail::Data))?,
-                Format::Csv => self.out.write_all(&csv_lines(item)?)?,
+                Format::Csv => self.out.write_all(&export_csv::rows(item)?)?,
             }
         }
         Ok(())
     }
 }
 
-/// A line for each version. Where a key or a value is no text, all cells of the line are base64.
-fn csv_lines(item: &Item) -> anyhow::Result<Vec<u8>> {
-    let record = item.record.clone().unwrap_or_default();
-    let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
-    versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
-    let mut lines = csv::Writer::from_writer(Vec::new());
-    for version in versions {
-        let cells = [&item.partition_key[..], &item.sort_key, &version.value];
-        let is_text = cells.iter().all(|cell| std::str::from_utf8(cell).is_ok());
-        let expires = if version.expires_ms == 0 { String::new() } else { version.expires_ms.to_string() };
-        let encoding = if is_text { "" } else { "base64" };
-        let cells = cells.map(|cell| if is_text { cell.to_vec() } else { STANDARD.encode(cell).into_bytes() });
-        lines.write_record(cells.iter().map(Vec::as_slice).chain([expires.as_bytes(), encoding.as_bytes()]))?;
-    }
-    lines.into_inner().map_err(|error| anyhow::anyhow!("{error}"))
-}
-
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
     let mut target = Target::open(args)?;
     if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
-        target.out.write_all(b"key,sort,value,expires_ms,encoding\n").map_err(anyhow::Error::from)?;
+        target.out.write_all(export_csv::TITLE.as_bytes()).map_err(anyhow::Error::from)?;
     }
     target.save(args)?;
     // After a failure the last saved position counts: the file may end within a part.
@@ -253,21 +234,4 @@ type Part = (usize, Scan, Result<Option<mks_proto::v1::ScanResponse>, mks_client
 async fn part(segment: usize, mut scan: Scan) -> Part {
     let answer = scan.next().await;
     (segment, scan, answer)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_proto::v1::GetResponse;
-
-    #[test]
-    fn a_line_of_csv_keeps_every_byte() {
-        let item = |value: &'static [u8]| {
-            let version = Some(Version { value: value.into(), written: 1, expires_ms: 9 });
-            let record = Some(GetResponse { version, ..GetResponse::default() });
-            Item { partition_key: "a;b".into(), sort_key: "\"q\"".into(), record, value_bytes: 0 }
-        };
-        assert_eq!(csv_lines(&item(b"1,\n2")).unwrap(), b"a;b,\"\"\"q\"\"\",\"1,\n2\",9,\n");
-        assert_eq!(csv_lines(&item(b"\xff")).unwrap(), b"YTti,InEi,/w==,9,base64\n");
-    }
 }

@@ -1,12 +1,13 @@
 //! Values in JSON lines: a field has text, or the same field with the ending `_base64` has bytes.
 
+use crate::units::VALUE_BYTES_MAX;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 
-/// Longest line that is read, in bytes: a value of 16 MiB as base64, and its key.
-pub(crate) const LINE_BYTES_MAX: u64 = 32 << 20;
+/// Longest line with one value, in bytes. JSON takes six bytes for a control character, in the value and in the keys.
+pub(crate) const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_MAX + (1 << 20));
 
 /// The value of one line, whatever else it has.
 pub(crate) fn value(text: &str) -> Result<Option<Bytes>, String> {

@@ -25,6 +25,7 @@ mod typed;
 mod batch;
 mod list;
 mod watch;
+mod export_csv;
 mod export;
 mod import;
 mod moves;

@@ -6,6 +6,9 @@ use mks_proto::context_text;
 pub(super) use mks_proto::moment;
 use std::time::Duration;
 
+/// The largest value that any node can be configured to take, bytes.
+pub(super) const VALUE_BYTES_MAX: u64 = mks::peer::VALUE_BYTES_MAX as u64;
+
 /// A duration, or `never`, which is zero.
 ///
 /// # Errors
@@ -51,11 +54,9 @@ pub(super) fn keys(count: u64) -> String {
 /// # Errors
 /// For other texts, and for sizes that no value may have.
 pub(super) fn size(text: &str) -> Result<usize, String> {
-    /// As `limits.value_bytes_max` allows.
-    const MAX: u64 = 16 << 20;
     match byte_count(text)? {
-        bytes @ ..=MAX => Ok(bytes as usize),
-        _ => Err(format!("{text} is too large: a value has at most {} MiB", MAX >> 20)),
+        bytes @ ..=VALUE_BYTES_MAX => Ok(bytes as usize),
+        _ => Err(format!("{text} is too large: a value has at most {} MiB", VALUE_BYTES_MAX >> 20)),
     }
 }
 

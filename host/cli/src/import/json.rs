@@ -3,7 +3,9 @@
 //! A value is stored as it stands in the file: numbers keep their digits, objects their order. Only white space between
 //! them goes, so a file that another program has indented gives the same values.
 
-use super::Fields;
+use super::options::Options;
+use super::text::NOT_TEXT;
+use crate::terminal::excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,63 +18,132 @@ use std::collections::BTreeMap;
 /// The fields of an object, each as it stands in the file.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// The puts that an object stands for.
-pub(super) fn items(text: &[u8], fields: &Fields) -> Result<Vec<BatchItem>, String> {
-    let text = std::str::from_utf8(text).map_err(|_| super::sheet::NOT_UTF_8.to_owned())?;
-    serde_json::from_str::<IgnoredAny>(text).map_err(|error| format!("is no JSON: {error}"))?;
-    let members: Members<'_> = parse(text).ok_or("is no JSON object; each one needs a key and a value")?;
-    let find = |name: &str| members.get(name).map(|raw| raw.get());
-    let bytes = |name: &str| -> Result<Option<Bytes>, String> {
-        match (find(name), find(&format!("{name}_base64"))) {
-            (Some(_), Some(_)) => Err(format!("has both {name:?} and \"{name}_base64\"; leave one out")),
-            (Some(raw), None) => value(raw, name).map(Some),
-            (None, Some(raw)) => base64(raw, name).map(Some),
-            (None, None) => Ok(None),
-        }
-    };
-    let key_name = fields.key.as_deref().unwrap_or("key");
-    let partition_key = bytes(key_name)?.ok_or_else(|| {
-        let names: Vec<&str> = members.keys().map(String::as_str).collect();
-        format!("has no field {key_name:?}, but {}. Choose the field of the key with --key", names.join(", "))
-    })?;
-    if partition_key.is_empty() {
-        return Err("its key is empty".to_owned());
+/// Fields that `mks range --json` prints beside a value. They are no data of the user.
+const METADATA: [&str; 3] = ["written", "context", "value_bytes"];
+
+/// One object of a file.
+pub(super) struct Object<'a> {
+    text: &'a str,
+    members: Members<'a>,
+    options: &'a Options,
+}
+
+impl<'a> Object<'a> {
+    pub(super) fn parse(text: &'a [u8], options: &'a Options) -> Result<Self, String> {
+        let text = std::str::from_utf8(text).map_err(|_| NOT_TEXT.to_owned())?;
+        serde_json::from_str::<IgnoredAny>(text).map_err(|error| format!("is no JSON: {error}"))?;
+        let members = parse(text).ok_or("is no JSON object; each one needs a key and a value")?;
+        Ok(Self { text, members, options })
     }
-    let sort_key = match &fields.sort {
-        Some(name) => bytes(name)?.ok_or_else(|| format!("has no field {name:?} for the sort key"))?,
-        None => bytes("sort")?.unwrap_or_default(),
-    };
-    let expires = |raw: Option<&str>| raw.filter(|raw| *raw != "null").map(expires_ms).transpose();
-    let item = |value: Bytes, expires_ms: Option<u64>| BatchItem {
-        key: Some(Key { keyspace: String::new(), partition_key: partition_key.clone(), sort_key: sort_key.clone() }),
-        value: Some(value),
-        context: Bytes::new(),
-        expires_ms,
-    };
-    if let Some(siblings) = find("siblings").filter(|_| fields.key.is_none() && fields.value.is_none()) {
-        let siblings: Vec<&RawValue> = parse(siblings).ok_or("its siblings are no list")?;
-        return siblings
-            .into_iter()
-            .map(|sibling| {
-                let members: Members<'_> = parse(sibling.get()).ok_or("a sibling is no object")?;
-                let find = |name: &str| members.get(name).map(|raw| raw.get());
-                let bytes = match (find("value"), find("value_base64")) {
-                    (Some(raw), _) => value(raw, "value")?,
-                    (None, Some(raw)) => base64(raw, "value")?,
+
+    /// The puts that it stands for.
+    pub(super) fn items(&self) -> Result<Vec<BatchItem>, String> {
+        self.check_meaning()?;
+        let key = self.key()?;
+        let item = |value, expires_ms| BatchItem {
+            key: Some(key.clone()),
+            value: Some(value),
+            expires_ms,
+            ..Default::default()
+        };
+        if let Some(siblings) = self.siblings() {
+            let siblings = parse::<Vec<Members<'_>>>(siblings).filter(|siblings| !siblings.is_empty());
+            let sibling = |members: &Members<'_>| {
+                // The siblings of an HTTP answer have both forms.
+                let value = match (members.get("value"), members.get("value_base64")) {
+                    (_, Some(raw)) => base64(raw.get(), "value")?,
+                    (Some(raw), None) => value(raw.get(), "value")?,
                     (None, None) => return Err("a sibling has no value".to_owned()),
                 };
-                Ok(item(bytes, expires(find("expires_ms"))?))
-            })
-            .collect();
+                Ok(item(value, expiry(members)?))
+            };
+            return siblings.ok_or("its siblings are no list of objects with values")?.iter().map(sibling).collect();
+        }
+        let name = self.options.value_name();
+        let value = if self.is_whole() { Some(compact(self.text)) } else { field(&self.members, name)? };
+        let value = value.ok_or_else(|| format!("has no field {name:?}. Choose the value with --value or --whole"))?;
+        Ok(vec![item(value, if self.options.whole { None } else { expiry(&self.members)? })])
     }
-    let value_name = fields.value.as_deref().unwrap_or("value");
-    let value = match bytes(value_name)? {
-        Some(value) => value,
-        // The object is what is stored, if it was not made for an import.
-        None if fields.key.is_some() && fields.value.is_none() => compact(text),
-        None => return Err(format!("has no field {value_name:?}. Choose the field of the value with --value")),
-    };
-    Ok(vec![item(value, expires(find("expires_ms"))?)])
+
+    /// The fields that are not stored.
+    pub(super) fn unused(&self) -> Vec<String> {
+        let options = self.options;
+        let value = if self.siblings().is_some() { "siblings" } else { options.value_name() };
+        let used = [options.key_name(), options.sort_name().unwrap_or_default(), value, "expires_ms"];
+        let is_used = |name: &str| {
+            self.is_whole() || METADATA.contains(&name) || used.contains(&name) || used.contains(&plain_name(name))
+        };
+        self.members.keys().filter(|name| !is_used(name)).map(|name| format!("\"{}\"", excerpt(name))).collect()
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.members.keys().any(|known| known == name || plain_name(known) == name)
+    }
+
+    /// With --key alone, an object that was not made for an import is stored as it is.
+    fn is_whole(&self) -> bool {
+        self.options.whole || self.options.key.is_some() && self.options.value.is_none() && !self.has("value")
+    }
+
+    /// The list that an export has instead of a value.
+    fn siblings(&self) -> Option<&'a str> {
+        let is_export = self.options.key.is_none() && self.options.value.is_none() && !self.options.whole;
+        self.members.get("siblings").filter(|_| is_export && !self.has("value")).map(|raw| raw.get())
+    }
+
+    /// With --key alone, fields with the names `value` and `sort` may be ordinary data.
+    fn check_meaning(&self) -> Result<(), String> {
+        let options = self.options;
+        if options.key.is_none() || options.value.is_some() || options.whole {
+            return Ok(());
+        }
+        if self.is_whole() && options.sort.is_none() && self.has("sort") {
+            return Err("has a field \"sort\". Use --sort sort if that is the sort key, or else --whole".to_owned());
+        }
+        match self.unused().first() {
+            None => Ok(()),
+            Some(other) => Err(format!(
+                "has a field \"value\" beside {other}. Use --whole to store the object, or --value value for that field"
+            )),
+        }
+    }
+
+    fn key(&self) -> Result<Key, String> {
+        let name = self.options.key_name();
+        let partition_key = field(&self.members, name)?.ok_or_else(|| {
+            let names = excerpt(self.members.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
+            format!("has no field {name:?}, but {names}. Choose the field of the key with --key")
+        })?;
+        if partition_key.is_empty() {
+            return Err("its key is empty".to_owned());
+        }
+        let sort_key = match self.options.sort_name().map(|name| (name, field(&self.members, name))) {
+            Some((name, Ok(None))) if self.options.sort.is_some() => {
+                return Err(format!("has no field {name:?} for the sort key"));
+            }
+            Some((_, found)) => found?.unwrap_or_default(),
+            None => Bytes::new(),
+        };
+        Ok(Key { keyspace: String::new(), partition_key, sort_key })
+    }
+}
+
+fn plain_name(name: &str) -> &str {
+    name.strip_suffix("_base64").unwrap_or(name)
+}
+
+/// The bytes of a field, as text or as base64.
+fn field(members: &Members<'_>, name: &str) -> Result<Option<Bytes>, String> {
+    match (members.get(name), members.get(&format!("{name}_base64"))) {
+        (Some(_), Some(_)) => Err(format!("has both {name:?} and \"{name}_base64\"; leave one out")),
+        (Some(raw), None) => value(raw.get(), name).map(Some),
+        (None, Some(raw)) => base64(raw.get(), name).map(Some),
+        (None, None) => Ok(None),
+    }
+}
+
+fn expiry(members: &Members<'_>) -> Result<Option<u64>, String> {
+    members.get("expires_ms").map(|raw| raw.get()).filter(|raw| *raw != "null").map(expires_ms).transpose()
 }
 
 fn value(raw: &str, name: &str) -> Result<Bytes, String> {
@@ -91,7 +162,9 @@ fn base64(raw: &str, name: &str) -> Result<Bytes, String> {
 /// Unix milliseconds.
 pub(super) fn expires_ms(raw: &str) -> Result<u64, String> {
     let text = raw.trim().trim_matches('"');
-    text.parse().map_err(|_| format!("its expires_ms is {text:?}; it must be Unix milliseconds, such as 1790000000000"))
+    let wrong =
+        |_| format!("its expires_ms is \"{}\"; it must be Unix milliseconds, such as 1790000000000", excerpt(text));
+    text.parse().map_err(wrong)
 }
 
 fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {

@@ -1,7 +1,11 @@
 //! `import`: keys and values from files as people have them: JSON lines, a JSON array, CSV with any usual separator.
 
+mod columns;
+mod head;
 mod json;
 mod objects;
+mod options;
+mod read_ahead;
 mod send;
 mod sheet;
 mod text;
@@ -9,18 +13,25 @@ mod text;
 use crate::data::WriteArgs;
 use crate::failure::Failure;
 use crate::output::{Output, progress};
+use crate::terminal::excerpt;
 use crate::units;
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_client::Client;
 use mks_proto::v1::{BatchItem, ErrorDetail};
+use options::Options;
+use read_ahead::{Next, ReadAhead};
 use send::Sender;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Write};
-use std::path::PathBuf;
+use std::io::{BufRead as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+/// Puts that a dry run shows.
+const EXAMPLES_MAX: u64 = 3;
 /// Bad lines that are shown one by one; the summary counts all of them.
 const SHOWN_MAX: usize = 20;
 
@@ -29,6 +40,8 @@ const FORMATS: &str = r#"The format is recognised by the first characters:
   JSON array   [{"key": "user:1", "value": {"name": "Ada"}}, ...]
   CSV          with , ; | or tab between the cells; a title row with "key" and "value"
                chooses the columns
+The file may be compressed with gzip. The import says how it reads the file, and asks for an
+option where it can't tell.
 
 Values that are numbers, objects or lists are stored as their JSON text. Bytes that are not
 text come in "key_base64", "sort_base64" and "value_base64". "expires_ms" is the time of expiry
@@ -45,8 +58,9 @@ pub(super) struct ImportArgs {
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
     keyspace: String,
-    #[command(flatten)]
-    fields: Fields,
+    /// Read the whole file and show its first keys, but write nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Lifetime of values without "expires_ms": 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
@@ -58,20 +72,8 @@ pub(super) struct ImportArgs {
     from_line: u64,
     #[command(flatten)]
     write: WriteArgs,
-}
-
-/// Which fields of an object, or columns of a table, are used.
-#[derive(Clone, Debug, Default, Args)]
-struct Fields {
-    /// Field or column with the key
-    #[arg(long = "key", value_name = "NAME")]
-    key: Option<String>,
-    /// Field or column with the sort key
-    #[arg(long = "sort", value_name = "NAME")]
-    sort: Option<String>,
-    /// Field or column with the value. Objects without it are stored as a whole if --key is given
-    #[arg(long = "value", value_name = "NAME")]
-    value: Option<String>,
+    #[command(flatten)]
+    options: Options,
 }
 
 /// One object or row of a file.
@@ -83,111 +85,175 @@ struct Entry {
     text: Vec<u8>,
     /// What it says: a put for each version, without the keyspace.
     items: Result<Vec<BatchItem>, String>,
+    /// Its fields that are not stored.
+    unused: Vec<String>,
 }
 
 /// A file whose format is known.
 struct Source {
+    /// How it is read, in one line.
+    format: String,
     /// The title row of a table, with its line end. The file of bad lines needs it too.
     title: Vec<u8>,
+    /// The columns of a table that are not stored.
+    unused: Vec<String>,
     /// An error ends the file.
-    entries: Box<dyn Iterator<Item = anyhow::Result<Entry>>>,
+    entries: Box<dyn Iterator<Item = anyhow::Result<Entry>> + Send>,
 }
 
-/// Recognises the format.
-fn source(input: Box<dyn BufRead>, fields: &Fields) -> anyhow::Result<Source> {
-    let mut input = text::plain(input)?;
-    if matches!(text::first_byte(&mut input)?, Some(b'[' | b'{')) {
-        return Ok(Source { title: Vec::new(), entries: Box::new(objects::Objects::new(input, fields.clone())?) });
+impl Source {
+    fn open(path: &Path, options: &Options) -> anyhow::Result<Self> {
+        let is_stdin = path.as_os_str() == "-";
+        let file =
+            if is_stdin { std::io::stdin().as_fd().try_clone_to_owned().map(File::from) } else { File::open(path) };
+        let file = file.with_context(|| format!("can't read {}", path.display()))?;
+        let is_pipe = !file.metadata().is_ok_and(|found| found.is_file());
+        Self::recognise(Box::new(file), is_pipe, options)
     }
-    let rows = sheet::Rows::new(input, fields)?;
-    Ok(Source { title: rows.title.clone(), entries: Box::new(rows) })
+
+    fn recognise(input: text::Raw, is_pipe: bool, options: &Options) -> anyhow::Result<Self> {
+        let (mut input, stored) = text::open(input, options.encoding)?;
+        let start = input.fill_buf().context("can't read the file")?.trim_ascii_start();
+        let source = |format: String, entries| Self {
+            format: format!("{format} ({stored})"),
+            title: Vec::new(),
+            unused: Vec::new(),
+            entries,
+        };
+        if matches!(start.first(), Some(b'[' | b'{')) && !options.is_for_table() {
+            let objects = objects::Objects::new(input, options.clone())?;
+            return Ok(source(objects.describe(), Box::new(objects)));
+        }
+        Ok(match sheet::Rows::new(input, is_pipe, options)? {
+            Some(rows) => Self {
+                title: rows.title.clone(),
+                unused: rows.unused_columns(),
+                ..source(rows.describe(), Box::new(rows))
+            },
+            // The export of an empty keyspace.
+            None => source("an empty file".to_owned(), Box::new(std::iter::empty())),
+        })
+    }
+}
+
+/// An import under way.
+struct Import<'a> {
+    args: &'a ImportArgs,
+    output: &'a Output,
+    sender: Sender,
+    /// The file of bad lines, and the title row until it is written there.
+    bad_lines: Option<(File, Vec<u8>)>,
+    bad: u64,
+    /// Puts that a dry run has read.
+    read: u64,
+    unused: BTreeSet<String>,
 }
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
-    let input: Box<dyn BufRead> = if args.file.as_os_str() == "-" {
-        Box::new(BufReader::new(std::io::stdin()))
-    } else {
-        let path = args.file.display();
-        Box::new(BufReader::with_capacity(
-            1 << 20,
-            File::open(&args.file).with_context(|| format!("can't read {path}"))?,
-        ))
-    };
-    let Source { mut title, entries } = source(input, &args.fields)?;
-    let mut bad_lines = match &args.skip_bad {
-        None => None,
-        Some(path) => {
-            let file = File::create_new(path).with_context(|| {
-                format!("can't create {} for bad lines. Choose a file that does not exist yet", path.display())
-            })?;
-            Some(BufWriter::new(file))
-        }
-    };
-    let mut sender = Sender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
-    let (mut bad, bar) = (0u64, progress("keys", None));
-    for entry in entries {
-        let Entry { line, text, items } = match entry {
-            Ok(entry) => entry,
-            Err(error) => {
-                sender.finish().await?;
-                return Err(Failure::Local(error.context(format!("{} keys were written", sender.tally.written))));
+    let sender = Sender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
+    let Source { format, title, unused, entries } = Source::open(&args.file, &args.options)?;
+    let bad_lines = args.skip_bad.as_deref().map(create_for_bad_lines).transpose()?.map(|file| (file, title));
+    if !output.is_json() {
+        output.remark(&format!("reading {format}"));
+    }
+    let unused = unused.into_iter().take(SHOWN_MAX).collect();
+    let mut import = Import { args, output, sender, bad_lines, bad: 0, read: 0, unused };
+    let (mut entries, bar) = (ReadAhead::start(entries), progress("lines", None));
+    while let Some(next) = entries.next().await {
+        match next {
+            Next::Pause => import.sender.finish().await?,
+            Next::Entry(Ok(entry)) if entry.line < args.from_line => {}
+            Next::Entry(Ok(entry)) => {
+                bar.set_position(entry.line);
+                import.take(entry).await?;
             }
-        };
-        if line < args.from_line {
-            continue;
-        }
-        let reason = match items {
-            Ok(items) => {
-                bar.inc(items.len() as u64);
-                sender.add(line, items).await?;
-                continue;
+            Next::Entry(Err(error)) => {
+                import.sender.finish().await?;
+                return Err(error.context(format!("{} keys were written", import.sender.tally.written)).into());
             }
-            Err(reason) => reason,
-        };
-        let Some(file) = &mut bad_lines else {
-            sender.finish().await?;
-            return Err(Failure::Local(anyhow::anyhow!(
-                "line {line}: {reason}\n{} keys of earlier lines were written. Correct the line and continue with \
-                 --from-line {line}, or leave out bad lines with --skip-bad FILE",
-                sender.tally.written
-            )));
-        };
-        bad += 1;
-        if bad as usize <= SHOWN_MAX && !output.is_json() {
-            output.remark(&format!("line {line}: {reason}"));
         }
-        file.write_all(&[&std::mem::take(&mut title)[..], &text, b"\n"].concat())
-            .context("can't write the file of bad lines")?;
     }
     bar.finish_and_clear();
-    sender.finish().await?;
-    if let Some(mut file) = bad_lines {
-        file.flush().context("can't write the file of bad lines")?;
-    }
-    report(args, &sender, bad, output)
+    import.sender.finish().await?;
+    import.report(&format)
 }
 
-fn report(args: &ImportArgs, sender: &Sender, bad: u64, output: &Output) -> Result<(), Failure> {
-    let send::Tally { written, expired, failed, failures } = &sender.tally;
-    let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
-    let summary = json!({ "written": written, "expired": expired, "bad": bad, "failed": failed, "failures": shown });
-    output.result(&summary, |_| {
-        let more = [(*expired, "had expired"), (bad, "bad lines were left out"), (*failed, "were refused")];
-        let more = more.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
-        format!("{written} written{}", more.collect::<String>())
-    })?;
-    if !output.is_json() {
-        failures.iter().for_each(|(line, why)| output.remark(&format!("line {line}: {why}")));
-    }
-    if *failed == 0 {
-        if let (Some(path), true) = (&args.skip_bad, bad > 0) {
-            output.remark(&format!("the bad lines are in {}; correct them and import that file", path.display()));
+fn create_for_bad_lines(path: &Path) -> anyhow::Result<File> {
+    File::create_new(path).with_context(|| {
+        format!("can't create {} for bad lines. Choose a file that does not exist yet", path.display())
+    })
+}
+
+impl Import<'_> {
+    async fn take(&mut self, Entry { line, text, items, unused }: Entry) -> Result<(), Failure> {
+        self.unused.extend(unused.into_iter().take(SHOWN_MAX.saturating_sub(self.unused.len())));
+        let problem = match items {
+            Ok(items) if self.args.dry_run => {
+                items.iter().for_each(|item| self.show(line, item));
+                return Ok(());
+            }
+            Ok(items) => return self.sender.add(line, items).await,
+            Err(reason) => format!("line {line}: {reason}\n  {}", excerpt(&text)),
+        };
+        let Some((file, title)) = &mut self.bad_lines else {
+            self.sender.finish().await?;
+            return Err(Failure::Local(anyhow!(
+                "{problem}\n{} keys of earlier lines were written. Correct the line and continue with --from-line \
+                 {line}, or leave out bad lines with --skip-bad FILE",
+                self.sender.tally.written
+            )));
+        };
+        self.bad += 1;
+        if self.bad as usize <= SHOWN_MAX && !self.output.is_json() {
+            self.output.remark(&problem);
         }
-        return Ok(());
+        let written = file.write_all(&[&std::mem::take(title)[..], &text, b"\n"].concat());
+        Ok(written.context("can't write the file of bad lines")?)
     }
-    let message =
-        format!("{failed} keys were not written. Remove the causes, and import their lines or the whole file again");
-    Err(Failure::refused(ErrorDetail { reason: "IMPORT_FAILED".into(), message, ..ErrorDetail::default() }))
+
+    /// Counts a put of a dry run, and shows the first ones.
+    fn show(&mut self, line: u64, item: &BatchItem) {
+        self.read += 1;
+        let (Some(key), Some(value)) = (&item.key, &item.value) else { return };
+        if self.read <= EXAMPLES_MAX && !self.output.is_json() {
+            let [key, sort, value] = [&key.partition_key, &key.sort_key, value].map(excerpt);
+            self.output.remark(&format!("line {line}: key: {key}\tsort key: {sort}\tvalue: {value}"));
+        }
+    }
+
+    fn report(&self, format: &str) -> Result<(), Failure> {
+        let Self { args, output, bad, read, unused, .. } = self;
+        let send::Tally { written, expired, failed, failures } = &self.sender.tally;
+        let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
+        let summary = json!({
+            "written": written, "expired": expired, "bad": bad, "failed": failed, "failures": shown, "format": format,
+            "not_stored": unused.iter().map(|name| name.trim_matches('"')).collect::<Vec<_>>(),
+            "would_write": args.dry_run.then_some(read),
+        });
+        output.result(&summary, |_| {
+            let more = [(*expired, "had expired"), (*bad, "bad lines were left out"), (*failed, "were refused")];
+            let more = more.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
+            let done = if args.dry_run { format!("{read} would be written") } else { format!("{written} written") };
+            done + &more.collect::<String>()
+        })?;
+        if !output.is_json() {
+            if !unused.is_empty() {
+                let names = unused.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+                output.remark(&format!("not stored: {names}; --whole stores all fields"));
+            }
+            failures.iter().for_each(|(line, why)| output.remark(&format!("line {line}: {why}")));
+        }
+        if *failed == 0 {
+            if let (Some(path), true) = (&args.skip_bad, *bad > 0) {
+                output.remark(&format!("the bad lines are in {}; correct them and import that file", path.display()));
+            }
+            return Ok(());
+        }
+        let message = format!(
+            "{failed} keys were not written. Remove the causes, and import their lines or the whole file again"
+        );
+        Err(Failure::refused(ErrorDetail { reason: "IMPORT_FAILED".into(), message, ..ErrorDetail::default() }))
+    }
 }
 
 #[cfg(test)]

@@ -1,17 +1,28 @@
 //! Splits a JSON file into its objects: one a line, or over several lines, or in one array. It holds one at a time.
 
-use super::json::items;
-use super::{Entry, Fields};
+use super::Entry;
+use super::json::Object;
+use super::options::Options;
+use super::text::Text;
 use crate::json_lines::LINE_BYTES_MAX;
 use anyhow::{Context as _, bail, ensure};
-use std::io::BufRead;
+use std::io::BufRead as _;
+
+/// An export has all siblings of a key in one line, so the limit of a line holds for each of them.
+const SIBLINGS: &[u8] = br#""siblings":[{"#;
+/// That field follows the key, which ends within this number of bytes.
+const KEY_TEXT_BYTES_MAX: usize = 1 << 20;
+/// A read merges the siblings of several owners.
+const SIBLINGS_MAX: u32 = 16 * mks_logic::replica::SIBLINGS_MAX as u32;
 
 /// The objects of a file.
 pub(super) struct Objects {
-    input: Box<dyn BufRead>,
-    fields: Fields,
+    input: Text,
+    options: Options,
     line: u64,
     in_array: bool,
+    /// See [`LINE_BYTES_MAX`].
+    pub(super) bytes_max: u64,
 }
 
 /// Where the reader is within one object.
@@ -20,6 +31,8 @@ struct Nesting {
     depth: u32,
     quoted: bool,
     escaped: bool,
+    /// Objects that have ended within a list of the object.
+    inner: u32,
 }
 
 impl Nesting {
@@ -31,20 +44,36 @@ impl Nesting {
             b'\\' if self.quoted => self.escaped = true,
             b'"' => self.quoted = !self.quoted,
             b'{' | b'[' if !self.quoted => self.depth += 1,
-            b'}' | b']' if !self.quoted => self.depth = self.depth.saturating_sub(1),
+            b'}' | b']' if !self.quoted => {
+                self.inner += u32::from(self.depth == 3);
+                self.depth = self.depth.saturating_sub(1);
+            }
             _ => {}
         }
     }
 }
 
 impl Objects {
-    pub(super) fn new(input: Box<dyn BufRead>, fields: Fields) -> anyhow::Result<Self> {
-        let mut objects = Self { input, fields, line: 1, in_array: false };
+    pub(super) fn new(input: Text, options: Options) -> anyhow::Result<Self> {
+        let mut objects = Self { input, options, line: 1, in_array: false, bytes_max: LINE_BYTES_MAX };
         if objects.skip_space()? == Some(b'[') {
             objects.in_array = true;
             objects.consume(b'[');
         }
         Ok(objects)
+    }
+
+    /// How the objects are read.
+    pub(super) fn describe(&self) -> String {
+        let options = &self.options;
+        let value = match (&options.key, &options.value) {
+            _ if options.whole => "the whole object".to_owned(),
+            (Some(_), None) => "\"value\", or else the whole object".to_owned(),
+            _ => format!("{:?}", options.value_name()),
+        };
+        let sort = options.sort_name().map(|name| format!(", sort key: {name:?}")).unwrap_or_default();
+        let kind = if self.in_array { "a JSON array" } else { "JSON lines" };
+        format!("{kind}; key: {:?}{sort}, value: {value}", options.key_name())
     }
 
     fn peek(&mut self) -> anyhow::Result<Option<u8>> {
@@ -79,7 +108,11 @@ impl Objects {
             Some(_) => {
                 let line = self.line;
                 let text = self.text().with_context(|| format!("line {line}"))?;
-                Ok(Some(Entry { line, items: items(&text, &self.fields), text }))
+                let read =
+                    Object::parse(&text, &self.options).and_then(|object| Ok((object.items()?, object.unused())));
+                let (items, unused) =
+                    read.map_or_else(|why| (Err(why), Vec::new()), |(items, names)| (Ok(items), names));
+                Ok(Some(Entry { line, text, items, unused }))
             }
         }
     }
@@ -87,6 +120,7 @@ impl Objects {
     /// Reads up to the end of an object, whether it is valid or not.
     fn text(&mut self) -> anyhow::Result<Vec<u8>> {
         let (mut text, mut nesting, mut previous) = (Vec::new(), Nesting::default(), 0);
+        let mut allowed = self.bytes_max;
         loop {
             let buffer = self.input.fill_buf()?;
             let ends = |byte: &u8| {
@@ -107,10 +141,16 @@ impl Objects {
             let taken = end.unwrap_or(buffer.len());
             text.extend_from_slice(&buffer[..taken]);
             self.input.consume(taken);
-            ensure!(
-                (text.len() as u64) < LINE_BYTES_MAX,
-                "this object is longer than {LINE_BYTES_MAX} bytes. If it holds a list of keys, import that list"
-            );
+            if text.len() as u64 >= allowed {
+                let start = &text[..text.len().min(KEY_TEXT_BYTES_MAX)];
+                let is_export = nesting.inner <= SIBLINGS_MAX && start.windows(SIBLINGS.len()).any(|at| at == SIBLINGS);
+                allowed = self.bytes_max * (1 + u64::from(if is_export { nesting.inner } else { 0 }));
+                ensure!(
+                    (text.len() as u64) < allowed,
+                    "this object is longer than {} bytes. If it holds a list of keys, import that list",
+                    self.bytes_max
+                );
+            }
             if end.is_some() || taken == 0 {
                 text.truncate(text.trim_ascii_end().len());
                 return Ok(text);

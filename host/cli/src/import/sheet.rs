@@ -1,44 +1,26 @@
 //! Rows of a table: CSV with commas, semicolons, tabs or bars, as spreadsheets save it.
 
-use super::json::expires_ms;
-use super::{Entry, Fields};
-use crate::json_lines::LINE_BYTES_MAX;
+use super::Entry;
+use super::columns::Columns;
+use super::head::{Head, ROW_BYTES_MAX};
+use super::options::{Options, Quotes};
+use super::text::{Raw, Text};
+use crate::export_csv;
 use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use csv::{ByteRecord, Reader, ReaderBuilder};
-use mks_proto::v1::{BatchItem, Key};
 use std::collections::VecDeque;
-use std::io::{BufRead, Cursor, Read};
-
-/// What to do about a file in another encoding.
-pub(super) const NOT_UTF_8: &str =
-    "is not UTF-8 text. Convert the file first, for example: iconv -f WINDOWS-1252 -t UTF-8 FILE > NEW";
-
-const SEPARATORS: [u8; 4] = *b",;\t|";
-/// The title row is looked for in this number of lines.
-const HEAD_LINES: usize = 10;
-
-/// Which column is what, counted from 0.
-#[derive(Debug, Default)]
-struct Columns {
-    /// Cells of the first row.
-    count: usize,
-    key: usize,
-    value: Option<usize>,
-    sort: Option<usize>,
-    expires: Option<usize>,
-    encoding: Option<usize>,
-    /// The title row has a space behind each separator, so the cells have one, too.
-    spaced: bool,
-}
+use std::io::{Cursor, Read};
 
 /// The rows of a table.
 pub(super) struct Rows {
     /// The title row with its line end; empty if there is none.
     pub(super) title: Vec<u8>,
+    /// The line of the first row.
+    start: u64,
     reader: Reader<Recorded>,
+    separator: u8,
+    /// `None`: quotes enclose cells, but one that may be stray is refused.
+    quotes: Option<Quotes>,
     columns: Columns,
     /// The first row, where it is no title.
     first: Option<Row>,
@@ -48,16 +30,16 @@ pub(super) struct Rows {
 
 /// Keeps what the CSV reader takes, so that each row has its own text and its exact line.
 struct Recorded {
-    input: Box<dyn Read>,
+    input: Raw,
     unused: VecDeque<u8>,
     has_ended: bool,
 }
 
 impl Read for Recorded {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.unused.len() as u64 > LINE_BYTES_MAX {
+        if self.unused.len() as u64 > ROW_BYTES_MAX {
             return Err(std::io::Error::other(format!(
-                "the row is longer than {LINE_BYTES_MAX} bytes; is a quote open?"
+                "the row is longer than {ROW_BYTES_MAX} bytes; is a quote open?"
             )));
         }
         let count = self.input.read(buffer)?;
@@ -76,25 +58,46 @@ struct Row {
 }
 
 impl Rows {
-    pub(super) fn new(mut input: Box<dyn BufRead>, fields: &Fields) -> anyhow::Result<Self> {
-        let mut head = vec![Vec::new(); HEAD_LINES];
-        for line in &mut head {
-            (&mut input).take(LINE_BYTES_MAX).read_until(b'\n', line).context("can't read the file")?;
-        }
-        let (skipped, separator) = table_start(&head, fields);
+    /// `None`: the file has no row.
+    pub(super) fn new(mut input: Text, is_pipe: bool, options: &Options) -> anyhow::Result<Option<Self>> {
+        let Head { skipped, text, separator } = Head::read(&mut input, is_pipe, options)?;
+        let first_cell = |line: &[u8]| line.split(|byte| *byte == separator).next().unwrap_or_default().to_vec();
+        let later_keys: Vec<_> = text.trim_ascii().split(|byte| *byte == b'\n').skip(1).map(first_cell).collect();
+        let is_export = text.starts_with(export_csv::TITLE.as_bytes());
+        let quotes = options.quotes.or(is_export.then_some(Quotes::Double));
         // With a line end behind it, only a row with an open quote reaches the end of the input.
-        let input = Box::new(Cursor::new(head[skipped..].concat()).chain(input).chain(&b"\n"[..]));
-        let input = Recorded { input, unused: VecDeque::new(), has_ended: false };
-        let reader = ReaderBuilder::new().has_headers(false).flexible(true).delimiter(separator).from_reader(input);
-        let mut rows =
-            Self { title: Vec::new(), reader, columns: Columns::default(), first: None, line: 1 + skipped as u64 };
-        let first = rows.row()?.context("the file is empty")?;
-        let (columns, is_title) = columns_of(&first.cells, fields)?;
-        Ok(if is_title {
-            Self { columns, title: [&first.text[..], b"\n"].concat(), ..rows }
+        let input = Box::new(Cursor::new(text).chain(input).chain(&b"\n"[..]));
+        let reader = ReaderBuilder::new()
+            .has_headers(false)
+            .flexible(true)
+            .delimiter(separator)
+            .quoting(quotes != Some(Quotes::None))
+            .from_reader(Recorded { input, unused: VecDeque::new(), has_ended: false });
+        let (line, columns) = (1 + skipped as u64, Columns::default());
+        let mut rows = Self { title: Vec::new(), start: line, reader, separator, quotes, columns, first: None, line };
+        let Some(first) = rows.row()? else { return Ok(None) };
+        (rows.start, rows.columns) = (first.line, Columns::of(&first.cells, &later_keys, options)?);
+        if rows.columns.has_titles() {
+            rows.title = [&first.text[..], b"\n"].concat();
         } else {
-            Self { columns, first: Some(first), ..rows }
-        })
+            rows.first = Some(first);
+        }
+        Ok(Some(rows))
+    }
+
+    /// How the table is read.
+    pub(super) fn describe(&self) -> String {
+        let title =
+            if self.title.is_empty() { "no title row".into() } else { format!("titles in line {}", self.start) };
+        format!(
+            "a table with {:?} between the cells and {title}; {}",
+            char::from(self.separator),
+            self.columns.describe()
+        )
+    }
+
+    pub(super) fn unused_columns(&self) -> Vec<String> {
+        self.columns.unused()
     }
 
     /// The next row that is not blank.
@@ -121,46 +124,30 @@ impl Rows {
         }
     }
 
-    fn entry(&self, Row { line, text, cells, is_open }: Row) -> Entry {
-        let item = if is_open { Err("has a quote that is never closed".to_owned()) } else { self.item(&cells) };
-        Entry { line, text, items: item.map(|item| vec![item]) }
+    fn entry(&self, row: Row) -> Entry {
+        let items = self.check_quotes(&row).and_then(|()| self.columns.item(&row.cells)).map(|item| vec![item]);
+        Entry { line: row.line, text: row.text, items, unused: Vec::new() }
     }
 
-    fn item(&self, row: &ByteRecord) -> Result<BatchItem, String> {
-        let Columns { count, key, value, sort, expires, encoding, spaced } = &self.columns;
-        let is_base64 = encoding.and_then(|at| row.get(at)).is_some_and(|cell| cell == b"base64");
-        let cell = |at: usize| -> Result<Bytes, String> {
-            let cell =
-                row.get(at).ok_or_else(|| format!("has {} cells, and column {} is missing", row.len(), at + 1))?;
-            if is_base64 {
-                return STANDARD
-                    .decode(cell)
-                    .map(Bytes::from)
-                    .map_err(|error| format!("a cell is not base64: {error}"));
+    /// The CSV reader accepts any quoting, and changes the cells without a word.
+    fn check_quotes(&self, Row { text, is_open, .. }: &Row) -> Result<(), String> {
+        let fault = match self.quotes {
+            Some(Quotes::None) => return Ok(()),
+            _ if *is_open => "has a quote that is never closed",
+            _ if has_text_after_quote(text, self.separator) => "has text after a closing quote",
+            None if self.swallows_rows(text) => {
+                "has a cell over several lines that look like rows; if that is right, use --quotes double"
             }
-            std::str::from_utf8(cell).map_err(|_| NOT_UTF_8.to_owned())?;
-            let cell = cell.strip_prefix(b" ").filter(|_| *spaced && at > 0).unwrap_or(cell);
-            if *spaced && cell.starts_with(b"\"") {
-                return Err("has a space before a quote, so its cells can't be told apart. Remove the space".to_owned());
-            }
-            Ok(Bytes::copy_from_slice(cell))
+            _ => return Ok(()),
         };
-        let partition_key = cell(*key)?;
-        if partition_key.is_empty() {
-            return Err("its key is empty".to_owned());
-        }
-        let sort_key = sort.map(cell).transpose()?.unwrap_or_default();
-        let value = value.map(cell).transpose()?.unwrap_or_default();
-        if row.iter().skip(*count).any(|cell| !cell.trim_ascii().is_empty()) {
-            let cells = row.len();
-            return Err(format!(
-                "has {cells} cells, and the first row has {count}. Put quotes around a cell with a separator"
-            ));
-        }
-        let expires = expires.and_then(|at| row.get(at)).filter(|cell| !cell.is_empty());
-        let expires_ms = expires.map(|cell| expires_ms(&String::from_utf8_lossy(cell))).transpose()?;
-        let key = Some(Key { keyspace: String::new(), partition_key, sort_key });
-        Ok(BatchItem { key, value: Some(value), context: Bytes::new(), expires_ms })
+        Err(format!("{fault}. If quotes are part of the values, use --quotes none"))
+    }
+
+    /// Whether each line of a row has the cells of a whole row. A comma before a space is prose.
+    fn swallows_rows(&self, text: &[u8]) -> bool {
+        let is_row = |line: &[u8]| line.split(|byte| *byte == self.separator).count() == self.columns.count;
+        let is_prose = || !self.columns.spaced && text.windows(2).any(|pair| pair == [self.separator, b' ']);
+        text.contains(&b'\n') && text.split(|byte| *byte == b'\n').all(is_row) && !is_prose()
     }
 }
 
@@ -173,74 +160,24 @@ impl Iterator for Rows {
     }
 }
 
-/// The number of lines above the table, and its separator.
-fn table_start(head: &[Vec<u8>], fields: &Fields) -> (usize, u8) {
-    // Spreadsheets write this line for each other.
-    if let Some([separator, ..]) = head[0].strip_prefix(b"sep=") {
-        return (1, *separator);
+/// Whether a quoted cell of a row goes on behind its closing quote.
+fn has_text_after_quote(row: &[u8], separator: u8) -> bool {
+    enum Place {
+        CellStart,
+        Unquoted,
+        Quoted,
+        AfterQuote,
     }
-    let cells = |line: &[u8], separator: u8| -> Vec<String> {
-        let text = |cell: &[u8]| String::from_utf8_lossy(cell).trim().trim_matches('"').to_lowercase();
-        line.split(|byte| *byte == separator).map(text).filter(|cell| !cell.is_empty()).collect()
-    };
-    let key = fields.key.as_deref().unwrap_or("key").to_lowercase();
-    // A heading has one cell. A line with more is data, and is never skipped.
-    let is_title = |at: &usize| {
-        let separator = separator_of(&head[*at]);
-        let is_heading = |line: &Vec<u8>| cells(line, separator).len() <= 1;
-        cells(&head[*at], separator).contains(&key) && head[..*at].iter().all(is_heading)
-    };
-    let first = || head.iter().position(|line| !line.trim_ascii().is_empty());
-    let start = (0..head.len()).find(is_title).filter(|_| key.parse::<usize>().is_err()).or_else(first).unwrap_or(0);
-    (start, separator_of(&head[start]))
-}
-
-/// The separator that the first line has most of, outside of quotes.
-fn separator_of(line: &[u8]) -> u8 {
-    let mut quoted = false;
-    let mut counts = [0usize; SEPARATORS.len()];
-    for byte in line {
-        quoted ^= *byte == b'"';
-        if let Some(at) = SEPARATORS.iter().position(|separator| separator == byte).filter(|_| !quoted) {
-            counts[at] += 1;
-        }
+    let mut place = Place::CellStart;
+    for byte in row {
+        place = match (place, *byte) {
+            (Place::CellStart | Place::AfterQuote, b'"') => Place::Quoted,
+            (Place::Quoted, b'"') => Place::AfterQuote,
+            (Place::Quoted, _) => Place::Quoted,
+            (_, byte) if byte == separator => Place::CellStart,
+            (Place::AfterQuote, _) => return true,
+            (Place::CellStart | Place::Unquoted, _) => Place::Unquoted,
+        };
     }
-    let most = (0..SEPARATORS.len()).rev().max_by_key(|at| counts[*at]).unwrap_or(0);
-    SEPARATORS[most]
-}
-
-/// Which column is what, and whether the first row says so.
-fn columns_of(first: &ByteRecord, fields: &Fields) -> anyhow::Result<(Columns, bool)> {
-    let titles: Vec<String> = first.iter().map(|cell| String::from_utf8_lossy(cell).trim().to_lowercase()).collect();
-    let named = |name: &str| titles.iter().position(|title| *title == name.to_lowercase());
-    let chosen = |name: &Option<String>, usual: &str| -> anyhow::Result<Option<usize>> {
-        let Some(name) = name else { return Ok(named(usual)) };
-        // A number is a column, counted from 1.
-        let number = || name.parse::<usize>().ok().filter(|at| (1..=titles.len()).contains(at)).map(|at| at - 1);
-        let known = titles.join(", ");
-        number()
-            .or_else(|| named(name))
-            .map(Some)
-            .with_context(|| format!("no column is called {name:?}; there are: {known}"))
-    };
-    let (key, value) = (chosen(&fields.key, "key")?, chosen(&fields.value, "value")?);
-    let (sort, expires, encoding) = (chosen(&fields.sort, "sort")?, named("expires_ms"), named("encoding"));
-    let by_title = |name: &Option<String>| {
-        name.as_ref().is_some_and(|name| name.parse::<usize>().is_err() && named(name).is_some())
-    };
-    let is_title = named("key").is_some() || by_title(&fields.key) || by_title(&fields.value);
-    let other =
-        |key: usize| Some(1 - key).filter(|at| titles.len() == 2 && ![sort, expires, encoding].contains(&Some(*at)));
-    let (key, value) = match (key, value) {
-        (Some(key), Some(value)) => (key, value),
-        (Some(key), None) if key < 2 && other(key).is_some() => (key, 1 - key),
-        (None, None) if titles.len() == 2 => (0, 1),
-        _ => anyhow::bail!(
-            "can't tell which column has the key and which one the value. The first row is: {}. Choose them with --key \
-             and --value, by title or number",
-            titles.join(", ")
-        ),
-    };
-    let spaced = is_title && first.len() > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
-    Ok((Columns { count: first.len(), key, value: Some(value), sort, expires, encoding, spaced }, is_title))
+    false
 }

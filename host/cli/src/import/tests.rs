@@ -1,12 +1,14 @@
 //! Files as people have them, and the puts that they stand for.
 
+mod round_trip;
+
 use super::*;
+use clap::Parser;
 use std::io::Cursor;
 
 /// Key, sort key, value and expiry of each put, or the line and the reason.
-fn read_with(bytes: &[u8], fields: &Fields) -> Vec<Result<String, String>> {
-    let input: Box<dyn BufRead> = Box::new(BufReader::with_capacity(16, Cursor::new(bytes.to_vec())));
-    let entries = match source(input, fields) {
+fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
+    let entries = match Source::recognise(Box::new(Cursor::new(bytes.to_vec())), false, options) {
         Ok(source) => source.entries,
         Err(error) => return vec![Err(format!("{error:#}"))],
     };
@@ -28,7 +30,17 @@ fn read_with(bytes: &[u8], fields: &Fields) -> Vec<Result<String, String>> {
 }
 
 fn read(bytes: impl AsRef<[u8]>) -> Vec<Result<String, String>> {
-    read_with(bytes.as_ref(), &Fields::default())
+    read_with(bytes.as_ref(), &Options::default())
+}
+
+/// Options as on the command line.
+fn options(flags: &str) -> Options {
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        options: Options,
+    }
+    Flags::parse_from(std::iter::once("import").chain(flags.split_whitespace())).options
 }
 
 fn good(items: &[&str]) -> Vec<Result<String, String>> {
@@ -86,19 +98,29 @@ fn tables_come_with_any_separator_with_or_without_a_title() {
 }
 
 #[test]
-fn utf_16_from_a_spreadsheet_is_read() {
-    let units: Vec<u16> = "\u{feff}key\tvalue\r\ngrüße\t1\r\n".encode_utf16().collect();
-    let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
-    let big: Vec<u8> = units.iter().flat_map(|unit| unit.to_be_bytes()).collect();
-    assert_eq!([read(little), read(big)], [good(&["grüße/=1"]), good(&["grüße/=1"])]);
+fn utf_16_is_read_with_and_without_its_mark() {
+    for text in ["\u{feff}key\tvalue\r\n名\t1\r\n", "key,value\r\n名,1", "名,1\n", "{\"key\":\"名\",\"value\":1}"] {
+        for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            assert_eq!(read(text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>()), good(&["名/=1"]), "{text}");
+        }
+    }
+}
+
+#[test]
+fn gzip_is_unpacked_and_a_cut_one_is_an_error() {
+    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    packed.write_all(b"{\"key\":\"a\",\"value\":1}\n").unwrap();
+    let packed = packed.finish().unwrap();
+    assert_eq!(read(packed.repeat(2)), good(&["a/=1", "a/=1"]));
+    assert!(read(&packed[..packed.len() - 4]).last().unwrap().is_err());
 }
 
 #[test]
 fn columns_and_fields_can_be_chosen() {
-    let fields = |key: &str, value: Option<&str>| Fields {
+    let fields = |key: &str, value: Option<&str>| Options {
         key: Some(key.to_owned()),
-        sort: None,
         value: value.map(str::to_owned),
+        ..Options::default()
     };
     let table = "id,name,city\n1,Ada,London\n";
     assert_eq!(read_with(table.as_bytes(), &fields("id", Some("city"))), good(&["1/=London"]));
@@ -126,14 +148,17 @@ fn a_sort_key_is_not_taken_for_a_missing_value() {
 #[test]
 fn another_encoding_is_refused_with_the_way_out() {
     let error = read(b"key,value\ngr\xfc\xdfe,1\n").remove(0).unwrap_err();
-    assert!(error.starts_with("line 2: ") && error.contains("iconv"), "{error}");
-    assert!(read("").remove(0).unwrap_err().contains("empty"));
+    assert!(error.starts_with("line 2: ") && error.contains("--encoding"), "{error}");
+    assert_eq!(read_with(b"key,value\ngr\xfc\xdfe,1\n", &options("--encoding latin1")), good(&["grüße/=1"]));
+    let half_a_pair = read(b"a\0,\0b\0\n\0c\0,\0\x00\xd8\n\0d\0,\0e\0");
+    assert!(half_a_pair[1].is_err() && half_a_pair[2] == Ok("d/=e".into()), "{half_a_pair:?}");
+    assert!(read(b"PK\x03\x04").remove(0).unwrap_err().contains("save the sheet as CSV"));
 }
 
 #[test]
 fn an_array_on_one_line_is_read_as_it_arrives() {
     let endless = std::io::Read::chain(&br#"[{"key":"a","value":1},"#[..], std::io::repeat(b' '));
-    let mut entries = source(Box::new(BufReader::new(endless)), &Fields::default()).unwrap().entries;
+    let mut entries = Source::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
     assert_eq!(entries.next().unwrap().unwrap().items.unwrap()[0].value.as_deref(), Some(&b"1"[..]));
 }
 
@@ -153,7 +178,7 @@ fn no_part_of_a_file_is_dropped_in_silence() {
 
 #[test]
 fn a_chosen_sort_key_must_exist_and_other_fields_have_no_meaning() {
-    let fields = Fields { key: Some("id".into()), sort: Some("day".into()), value: None };
+    let fields = options("--key id --sort day");
     let all = read_with(b"{\"id\":1,\"day\":2,\"siblings\":[]}\n{\"id\":1}", &fields);
     assert_eq!(all[0], Ok(r#"1/2={"id":1,"day":2,"siblings":[]}"#.into()));
     assert!(all[1].as_ref().unwrap_err().contains("no field \"day\""), "{all:?}");
@@ -164,5 +189,86 @@ fn a_heading_and_empty_lines_above_the_title_row_are_no_data() {
     for above in ["\n\n", "Notes of May\n\n", "Notes;\n;\n", "# exported, by hand\n\n"] {
         let all = read(format!("{above}key;value\na;1\n;2\n"));
         assert_eq!(all, [Ok("a/=1".into()), Err("line 5: its key is empty".into())], "{above:?}");
+    }
+}
+
+#[test]
+fn what_is_ambiguous_is_refused_with_the_option_that_reads_it() {
+    let lamp = r#"{"sku":"a","name":"Lamp","value":12}"#;
+    let desk = r#"{"sku":"b","sort":3}"#;
+    for (text, given, needed, puts) in [
+        ("id,name\n1,Ada\n", "", "--title-row 1", &["1/=Ada"][..]),
+        ("Nr,Wert\n1,a\n2,b\n", "", "--title-row 1", &["1/=a", "2/=b"]),
+        ("ada,key\nbob,lock\n", "", "--title-row none", &["ada/=key", "bob/=lock"]),
+        ("Report,May 2026\nkey,value\na,b\n", "", "--title-row 2", &["a/=b"]),
+        ("Brot;1,50\nMilch;0,99\n", "", "--separator ;", &["Brot/=1,50", "Milch/=0,99"]),
+        ("a\t\"Dune\" is a novel\n", "", "--quotes none", &["a/=\"Dune\" is a novel"]),
+        ("a,\"5 inch\nb,6\nc,7 inch\"\n", "", "--quotes none", &["a/=\"5 inch", "b/=6", "c/=7 inch\""]),
+        ("a,\"5\nb,6\"\n", "", "--quotes double", &["a/=5\nb,6"]),
+        ("id,Name,zip\n7,Ada,007\n", "--key id", "--whole", &[r#"7/={"id":"7","Name":"Ada","zip":"007"}"#]),
+        (lamp, "--key sku", "--whole", &[&format!("a/={lamp}")]),
+        (lamp, "--key sku", "--value value", &["a/=12"]),
+        (desk, "--key sku", "--whole", &[&format!("b/={desk}")]),
+        (desk, "--key sku", "--sort sort", &[&format!("b/3={desk}")]),
+    ] {
+        let refused = read_with(text.as_bytes(), &options(given)).remove(0).unwrap_err();
+        assert!(refused.contains(needed.split(' ').next().unwrap()), "{text}: {refused}");
+        assert_eq!(read_with(text.as_bytes(), &options(&format!("{given} {needed}"))), good(puts), "{text}");
+    }
+}
+
+#[test]
+fn what_has_one_reading_needs_no_option() {
+    for (text, puts) in [
+        ("ada,one\nbob,sort\n", &["ada/=one", "bob/=sort"][..]),
+        ("ada,sort\n", &["ada/=sort"]),
+        ("Brot;1,50\nMilch;1\n", &["Brot/=1,50", "Milch/=1"]),
+        ("a\t[1,2,3]\nb\t[4,5,6]\n", &["a/=[1,2,3]", "b/=[4,5,6]"]),
+        ("a,5\" disk\nb,7\n", &["a/=5\" disk", "b/=7"]),
+        ("a,\"Dear Bob\nwell, then\"\n", &["a/=Dear Bob\nwell, then"]),
+        ("key,sort,value,expires_ms,encoding\n'=1,,'+1,,\n", &["'=1/='+1"]),
+        ("", &[]),
+    ] {
+        assert_eq!(read(text), good(puts), "{text}");
+    }
+    assert_eq!(read_with(br#"{"id":1,"sort":"s","value":2}"#, &options("--key id")), good(&["1/s=2"]));
+}
+
+#[test]
+fn the_import_says_how_it_reads_a_file_and_what_it_leaves_out() {
+    let source = |text: &'static str| Source::recognise(Box::new(text.as_bytes()), false, &Options::default()).unwrap();
+    let table = source("Notes\nkey;value;note\n");
+    assert_eq!(
+        table.format,
+        r#"a table with ';' between the cells and titles in line 2; key: "key", value: "value" (UTF-8)"#
+    );
+    assert_eq!(table.unused, [r#""note""#]);
+    assert!(source("a,b\n").format.contains("no title row; key: column 1, value: column 2"));
+    let mut objects = source(r#"{"key":"a","value_base64":"","written":"1","note":0}"#);
+    assert_eq!(objects.entries.next().unwrap().unwrap().unused, [r#""note""#]);
+}
+
+#[test]
+fn endless_input_is_refused_with_a_short_message() {
+    for (start, filling) in [(&b""[..], b','), (b"\xff\xfe", b'x')] {
+        let endless = std::io::Read::chain(start, std::io::repeat(filling));
+        let error = Source::recognise(Box::new(endless), true, &Options::default()).err().unwrap().to_string();
+        assert!(error.contains("is longer than") && error.len() < 300, "{error}");
+    }
+    let wide = read("\u{1b},".repeat(20_000)).remove(0).unwrap_err();
+    assert!(wide.contains("20001 cells"), "{wide}");
+}
+
+#[tokio::test]
+async fn rows_of_an_open_pipe_are_passed_on_before_more_arrive() {
+    for text in ["key,value\na,1\n", "{\"key\":\"a\",\"value\":1}\n"] {
+        let (output, mut input) = std::io::pipe().unwrap();
+        input.write_all(text.as_bytes()).unwrap();
+        let source = Source::recognise(Box::new(output), true, &Options::default()).unwrap();
+        let mut entries = ReadAhead::start(source.entries);
+        assert!(matches!(entries.next().await, Some(Next::Entry(Ok(Entry { items: Ok(_), .. })))));
+        assert!(matches!(entries.next().await, Some(Next::Pause)));
+        drop(input);
+        assert!(entries.next().await.is_none());
     }
 }

@@ -1,37 +1,103 @@
-//! Files as programs save them: with a byte order mark, in UTF-16, with white space in front.
+//! Files as programs save them: compressed, with a byte order mark, in UTF-16 or in an older encoding.
 
-use anyhow::{Context as _, ensure};
-use std::io::{BufRead, Cursor, Read as _};
+use anyhow::{Context as _, bail};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use flate2::read::MultiGzDecoder;
+use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
-/// Largest file in UTF-16, which is converted as a whole, bytes.
-const UTF_16_BYTES_MAX: u64 = 1 << 30;
+const BUFFER_BYTES: usize = 64 << 10;
+/// Stands for bytes that are no text in the file's encoding. It is no UTF-8, so its line is reported as bad.
+const MALFORMED: u8 = 0xff;
 
-/// The text of a file as UTF-8 without a byte order mark.
-pub(super) fn plain(mut input: Box<dyn BufRead>) -> anyhow::Result<Box<dyn BufRead>> {
-    let start = input.fill_buf().context("can't read the file")?;
-    let little_endian = match start {
-        [0xef, 0xbb, 0xbf, ..] => {
-            input.consume(3);
-            return Ok(input);
-        }
-        [0xff, 0xfe, ..] => true,
-        [0xfe, 0xff, ..] => false,
-        _ => return Ok(input),
-    };
-    input.consume(2);
-    let mut bytes = Vec::new();
-    input.take(UTF_16_BYTES_MAX).read_to_end(&mut bytes)?;
-    ensure!((bytes.len() as u64) < UTF_16_BYTES_MAX, "the file is UTF-16 and larger than 1 GiB; convert it to UTF-8");
-    let unit = |pair: &[u8]| {
-        let pair = [pair[0], pair.get(1).copied().unwrap_or(0)];
-        if little_endian { u16::from_le_bytes(pair) } else { u16::from_be_bytes(pair) }
-    };
-    let text = char::decode_utf16(bytes.chunks(2).map(unit)).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER));
-    Ok(Box::new(Cursor::new(text.collect::<String>().into_bytes())))
+/// What to do about a line with such bytes.
+pub(super) const NOT_TEXT: &str =
+    "is not valid text. Name the encoding of the file, for example: --encoding windows-1252";
+
+/// First bytes of files that hold no text, and what to do about them.
+const NO_TEXT: [(&[u8], &str); 6] = [
+    (b"PK\x03\x04", "a ZIP archive or a workbook. Unpack it, or save the sheet as CSV"),
+    (b"\xd0\xcf\x11\xe0", "a workbook. Save the sheet as CSV"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd. Use: zstdcat FILE | mks import"),
+    (b"\xfd7zX", "compressed with xz. Use: xzcat FILE | mks import"),
+    (b"\xff\xfe\0\0", "in UTF-32. Save it as UTF-8"),
+    (b"\0\0\xfe\xff", "in UTF-32. Save it as UTF-8"),
+];
+
+pub(super) type Raw = Box<dyn Read + Send>;
+/// UTF-8 without a byte order mark.
+pub(super) type Text = BufReader<Raw>;
+
+/// The text of a file, and how it was stored. A byte order mark wins over `encoding`.
+pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::Result<(Text, String)> {
+    let (mut start, mut rest) = split_start(input).context("can't read the file")?;
+    let is_gzip = start.starts_with(&[0x1f, 0x8b]);
+    if is_gzip {
+        let unpacked = MultiGzDecoder::new(Cursor::new(start).chain(rest));
+        (start, rest) = split_start(Box::new(unpacked)).context("can't unpack the file")?;
+    }
+    if let Some((_, kind)) = NO_TEXT.iter().find(|(mark, _)| start.starts_with(mark)) {
+        bail!("the file is {kind}");
+    }
+    let unmarked = || (encoding.or_else(|| utf_16(&start)).unwrap_or(UTF_8), 0);
+    let (encoding, mark_bytes) = Encoding::for_bom(&start).unwrap_or_else(unmarked);
+    let mut text: Raw = Box::new(Cursor::new(start.split_off(mark_bytes)).chain(rest));
+    if encoding != UTF_8 {
+        let (input, decoder) = (buffered(text), encoding.new_decoder_without_bom_handling());
+        text = Box::new(Decoded { input, decoder, text: Cursor::default(), has_ended: false });
+    }
+    Ok((buffered(text), format!("{}{}", encoding.name(), if is_gzip { ", gzip" } else { "" })))
 }
 
-/// The first byte that is no white space, which stays in the input.
-pub(super) fn first_byte(input: &mut Box<dyn BufRead>) -> anyhow::Result<Option<u8>> {
-    let start = input.fill_buf().context("can't read the file")?;
-    Ok(start.iter().copied().find(|byte| !byte.is_ascii_whitespace()))
+fn buffered(input: Raw) -> Text {
+    BufReader::with_capacity(BUFFER_BYTES, input)
+}
+
+/// What has arrived of a file, at least four bytes of it, and the rest.
+fn split_start(mut input: Raw) -> io::Result<(Vec<u8>, Raw)> {
+    let (mut start, mut length) = (vec![0; BUFFER_BYTES], 0);
+    while length < 4 {
+        match input.read(&mut start[length..])? {
+            0 => break,
+            read => length += read,
+        }
+    }
+    start.truncate(length);
+    Ok((start, input))
+}
+
+/// Recognises UTF-16 without a mark by the first character of the format's syntax: it has a zero byte beside it.
+fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
+    let is_syntax = |byte: &u8| b"{[,;\t|\r\n".contains(byte);
+    // In UTF-8, the line after the titles may begin with a zero byte.
+    let first_line = start.iter().position(|byte| *byte == b'\n').unwrap_or(start.len()).max(2);
+    start[..first_line.min(start.len())].chunks_exact(2).find_map(|unit| match unit {
+        [byte, 0] if is_syntax(byte) => Some(UTF_16LE),
+        [0, byte] if is_syntax(byte) => Some(UTF_16BE),
+        _ => None,
+    })
+}
+
+/// Converts to UTF-8 while it reads.
+struct Decoded {
+    input: Text,
+    decoder: Decoder,
+    text: Cursor<Vec<u8>>,
+    has_ended: bool,
+}
+
+impl Read for Decoded {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.text.fill_buf()?.is_empty() && !self.has_ended {
+            let bytes = self.input.fill_buf()?;
+            self.has_ended = bytes.is_empty();
+            let mut text = vec![0; BUFFER_BYTES];
+            let (result, read, written) =
+                self.decoder.decode_to_utf8_without_replacement(bytes, &mut text, self.has_ended);
+            self.input.consume(read);
+            text.truncate(written);
+            text.extend(matches!(result, DecoderResult::Malformed(..)).then_some(MALFORMED));
+            self.text = Cursor::new(text);
+        }
+        self.text.read(buffer)
+    }
 }

@@ -20,6 +20,8 @@ use mks_proto::v1::{
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -150,15 +152,17 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
 
 fn component(file: &Path) -> Result<Vec<u8>, Failure> {
     let unreadable = || format!("{} can't be read", file.display());
-    let bytes = std::fs::metadata(file).with_context(unreadable)?.len();
-    if bytes > FILE_BYTES_MAX {
-        let large = units::bytes(bytes);
+    let mut bytes = Vec::new();
+    // A pipe or a device has no length that could be checked first.
+    let read = File::open(file).and_then(|open| open.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.with_context(unreadable)? as u64 > FILE_BYTES_MAX {
+        let large = units::bytes(FILE_BYTES_MAX);
         return Err(Failure::Usage(format!(
-            "{} has {large}, too much for a component; name the file that `mks plugin build` wrote",
+            "{} has more than {large}, too much for a component; name the file that `mks plugin build` wrote",
             file.display()
         )));
     }
-    Ok(std::fs::read(file).with_context(unreadable)?)
+    Ok(bytes)
 }
 
 /// Follows an installation until it is armed, in quarantine, or the time is up: what was told last.

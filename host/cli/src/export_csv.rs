@@ -1,0 +1,117 @@
+//! The CSV that `export` writes and `import` reads back. A spreadsheet must run none of its cells as a formula.
+//!
+//! The column `encoding` says how the key, the sort key and the value of a row are written.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use mks_proto::v1::{Item, Version};
+
+/// The title row.
+pub(crate) const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
+/// Spreadsheets take a cell that begins with one of these for a formula.
+const FORMULA_SIGNS: [char; 4] = ['=', '+', '-', '@'];
+
+/// How the cells of one row are written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Encoding {
+    Plain,
+    /// Cells that begin like a formula, or with an apostrophe, have an apostrophe in front.
+    Apostrophe,
+    /// All cells are base64, with an apostrophe before a leading `+`.
+    Base64,
+}
+
+impl Encoding {
+    /// Other programs may have a column of that name, so unknown words mean nothing.
+    pub(crate) fn of_cell(cell: &[u8]) -> Self {
+        [Self::Apostrophe, Self::Base64].into_iter().find(|one| one.word().as_bytes() == cell).unwrap_or(Self::Plain)
+    }
+
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Apostrophe => "apostrophe",
+            Self::Base64 => "base64",
+        }
+    }
+
+    fn needed_for(cells: [&[u8]; 3]) -> Self {
+        let [Ok(key), Ok(sort), Ok(value)] = cells.map(std::str::from_utf8) else { return Self::Base64 };
+        // A spreadsheet that splits at semicolons or tabs makes further cells, and no apostrophe guards those.
+        let hides_formula = |text: &&str| text.split([';', '\t']).skip(1).any(is_formula);
+        match [key, sort, value] {
+            texts if texts.iter().any(hides_formula) => Self::Base64,
+            texts if texts.into_iter().any(is_formula) => Self::Apostrophe,
+            _ => Self::Plain,
+        }
+    }
+
+    fn encode(self, bytes: &[u8]) -> String {
+        let text = if self == Self::Base64 { STANDARD.encode(bytes) } else { String::from_utf8_lossy(bytes).into() };
+        let is_guarded = match self {
+            Self::Plain => false,
+            Self::Apostrophe => is_formula(&text) || text.starts_with('\''),
+            Self::Base64 => text.starts_with('+'),
+        };
+        if is_guarded { format!("'{text}") } else { text }
+    }
+
+    /// The bytes that a cell stands for.
+    pub(crate) fn decode(self, cell: &[u8]) -> Result<Vec<u8>, String> {
+        let unguarded = cell.strip_prefix(b"'").unwrap_or(cell);
+        match self {
+            Self::Plain => Ok(cell.to_vec()),
+            Self::Apostrophe => Ok(unguarded.to_vec()),
+            Self::Base64 => STANDARD.decode(unguarded).map_err(|error| format!("a cell is not base64: {error}")),
+        }
+    }
+}
+
+/// Plain numbers such as `-5` are none.
+fn is_formula(text: &str) -> bool {
+    let start = text.trim_start_matches(|character: char| character.is_whitespace() || character == '"');
+    let is_number = text.ends_with(|last: char| last.is_ascii_digit()) && text.parse::<f64>().is_ok();
+    start.starts_with(FORMULA_SIGNS) && !is_number
+}
+
+/// A row for each version of an item.
+pub(crate) fn rows(item: &Item) -> anyhow::Result<Vec<u8>> {
+    let record = item.record.clone().unwrap_or_default();
+    let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
+    versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
+    let mut rows = csv::Writer::from_writer(Vec::new());
+    for version in versions {
+        let cells = [&item.partition_key[..], &item.sort_key, &version.value];
+        let encoding = Encoding::needed_for(cells);
+        let expires = if version.expires_ms == 0 { String::new() } else { version.expires_ms.to_string() };
+        let cells = cells.map(|cell| encoding.encode(cell));
+        rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]))?;
+    }
+    rows.into_inner().map_err(|error| anyhow::anyhow!("{error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_proto::v1::GetResponse;
+
+    /// Users keep these rows, so later releases must read them.
+    #[test]
+    fn a_row_keeps_every_byte_and_holds_no_formula() {
+        for (key, value, row) in [
+            ("a;b", &b"1,\n\"2\""[..], "a;b,,\"1,\n\"\"2\"\"\",9,\n"),
+            ("-5", b"+1.5e3", "-5,,+1.5e3,9,\n"),
+            ("'a", b"b", "'a,,b,9,\n"),
+            ("'a", b"=1+1", "''a,,'=1+1,9,apostrophe\n"),
+            ("@a", b"\t-2+3", "QGE=,,CS0yKzM=,9,base64\n"),
+            ("-inf", b" +A1", "'-inf,,' +A1,9,apostrophe\n"),
+            ("k", b"a;=1", "aw==,,YTs9MQ==,9,base64\n"),
+            ("k", b"\xfb", "aw==,,'+w==,9,base64\n"),
+        ] {
+            let version = Some(Version { value: value.into(), written: 1, expires_ms: 9 });
+            let record = Some(GetResponse { version, ..GetResponse::default() });
+            let item = Item { partition_key: key.into(), record, ..Item::default() };
+            assert_eq!(String::from_utf8(rows(&item).unwrap()).unwrap(), row);
+        }
+    }
+}

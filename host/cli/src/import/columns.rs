@@ -1,0 +1,183 @@
+//! Which column of a table is what, and the put that a row stands for.
+
+use super::head::COLUMNS_MAX;
+use super::json::expires_ms;
+use super::options::{Options, TitleRow};
+use super::text::NOT_TEXT;
+use crate::export_csv::Encoding;
+use crate::terminal::excerpt;
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use csv::ByteRecord;
+use mks_proto::v1::{BatchItem, Key};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// A first row of only these words is more likely a title row than data.
+const USUAL_TITLES: [&str; 16] = [
+    "id",
+    "name",
+    "value",
+    "email",
+    "user",
+    "username",
+    "sku",
+    "code",
+    "title",
+    "description",
+    "text",
+    "data",
+    "date",
+    "price",
+    "amount",
+    "count",
+];
+const ASK_FOR_TITLE: &str = "Use --title-row with its line if it has titles, or --title-row none if it is data";
+
+/// Columns are counted from 0.
+#[derive(Debug, Default)]
+pub(super) struct Columns {
+    /// Cells of the first row.
+    pub(super) count: usize,
+    /// Empty: the first row is data.
+    titles: Vec<String>,
+    key: usize,
+    /// `None`: the whole row is stored as a JSON object.
+    value: Option<usize>,
+    sort: Option<usize>,
+    expires: Option<usize>,
+    encoding: Option<usize>,
+    /// The title row has a space behind each separator, so the cells have one, too.
+    pub(super) spaced: bool,
+}
+
+impl Columns {
+    /// `later_keys` are the first cells of the rows that follow the first one, as far as they were read.
+    pub(super) fn of(first: &ByteRecord, later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<Self> {
+        let count = first.len();
+        ensure!(count <= COLUMNS_MAX, "the first row has {count} cells, and the limit is {COLUMNS_MAX}");
+        let cells: Vec<String> = first.iter().map(|cell| String::from_utf8_lossy(cell).trim().to_owned()).collect();
+        let shown = excerpt(cells.join(", "));
+        let titles = if is_title(&cells, later_keys, options).with_context(|| format!("the first row is: {shown}"))? {
+            cells
+        } else {
+            Vec::new()
+        };
+        let named = |name: &str| titles.iter().position(|title| title.to_lowercase() == name.to_lowercase());
+        let chosen = |option: &Option<String>, name: &str| -> anyhow::Result<Option<usize>> {
+            let number = name.parse::<usize>().ok().filter(|at| (1..=count).contains(at)).map(|at| at - 1);
+            let found = number.or_else(|| named(name));
+            ensure!(found.is_some() || option.is_none(), "no column is called {name:?}; there are: {shown}");
+            Ok(found)
+        };
+        let (key, value) = (chosen(&options.key, options.key_name())?, chosen(&options.value, options.value_name())?);
+        let sort = options.sort_name().map(|name| chosen(&options.sort, name)).transpose()?.flatten();
+        let [expires, encoding] = ["expires_ms", "encoding"].map(|name| named(name).filter(|_| !options.whole));
+        let is_free = |at: usize| count == 2 && ![sort, expires, encoding].contains(&Some(at));
+        let (key, value) = match (key, value) {
+            (Some(key), _) if options.whole => (key, None),
+            (Some(key), Some(value)) => (key, Some(value)),
+            (Some(key @ 0..2), None) if is_free(1 - key) => (key, Some(1 - key)),
+            (None, None | Some(1)) if is_free(0) && is_free(1) && !options.whole => (0, Some(1)),
+            _ => bail!(
+                "can't tell which column has the key and which one the value. The first row is: {shown}. Choose them \
+                 with --key and --value, by title or number, or store whole rows with --key and --whole"
+            ),
+        };
+        let names: BTreeSet<&String> = titles.iter().filter(|title| !title.is_empty()).collect();
+        ensure!(value.is_some() || names.len() == count, "--whole needs a different title for each column: {shown}");
+        let spaced = !titles.is_empty() && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
+        Ok(Self { count, titles, key, value, sort, expires, encoding, spaced })
+    }
+
+    pub(super) const fn has_titles(&self) -> bool {
+        !self.titles.is_empty()
+    }
+
+    fn name(&self, at: usize) -> String {
+        let title = self.titles.get(at).filter(|title| !title.is_empty());
+        title.map_or_else(|| format!("column {}", at + 1), |title| format!("\"{}\"", excerpt(title)))
+    }
+
+    /// What is stored, for the line that says how the file is read.
+    pub(super) fn describe(&self) -> String {
+        let sort = self.sort.map(|at| format!(", sort key: {}", self.name(at))).unwrap_or_default();
+        let value = self.value.map_or_else(|| "the row as JSON".to_owned(), |at| self.name(at));
+        format!("key: {}{sort}, value: {value}", self.name(self.key))
+    }
+
+    /// The columns that are not stored.
+    pub(super) fn unused(&self) -> Vec<String> {
+        let used = [Some(self.key), self.value, self.sort, self.expires, self.encoding];
+        (0..self.count)
+            .filter(|at| self.value.is_some() && !used.contains(&Some(*at)))
+            .map(|at| self.name(at))
+            .collect()
+    }
+
+    pub(super) fn item(&self, row: &ByteRecord) -> Result<BatchItem, String> {
+        let partition_key = self.cell(row, self.key)?;
+        if partition_key.is_empty() {
+            return Err("its key is empty".to_owned());
+        }
+        let sort_key = self.sort.map(|at| self.cell(row, at)).transpose()?.unwrap_or_default();
+        let value = self.value.map_or_else(|| self.object(row), |at| self.cell(row, at))?;
+        if row.iter().skip(self.count).any(|cell| !cell.trim_ascii().is_empty()) {
+            let (cells, count) = (row.len(), self.count);
+            return Err(format!(
+                "has {cells} cells, and the first row has {count}. Put quotes around a cell with a separator"
+            ));
+        }
+        let expires = self.expires.and_then(|at| row.get(at)).filter(|cell| !cell.is_empty());
+        let expires_ms = expires.map(|cell| expires_ms(&String::from_utf8_lossy(cell))).transpose()?;
+        let key = Some(Key { keyspace: String::new(), partition_key, sort_key });
+        Ok(BatchItem { key, value: Some(value), context: Bytes::new(), expires_ms })
+    }
+
+    fn cell(&self, row: &ByteRecord, at: usize) -> Result<Bytes, String> {
+        let cell = row.get(at).ok_or_else(|| format!("has {} cells, and column {} is missing", row.len(), at + 1))?;
+        std::str::from_utf8(cell).map_err(|_| NOT_TEXT.to_owned())?;
+        let cell = cell.strip_prefix(b" ").filter(|_| self.spaced && at > 0).unwrap_or(cell);
+        if self.spaced && cell.starts_with(b"\"") {
+            return Err("has a space before a quote, so its cells can't be told apart. Remove the space".to_owned());
+        }
+        let encoding = self.encoding.and_then(|at| row.get(at)).map_or(Encoding::Plain, Encoding::of_cell);
+        encoding.decode(cell).map(Bytes::from)
+    }
+
+    /// A row as a JSON object. All cells are strings: `007` is no number.
+    fn object(&self, row: &ByteRecord) -> Result<Bytes, String> {
+        let member = |(at, title): (usize, &String)| {
+            let cell = Value::from(String::from_utf8_lossy(&self.cell(row, at)?));
+            Ok(format!("{}:{cell}", Value::from(title.as_str())))
+        };
+        let members = self.titles.iter().enumerate().map(member).collect::<Result<Vec<_>, String>>()?;
+        Ok(format!("{{{}}}", members.join(",")).into())
+    }
+}
+
+/// Whether the first row has titles. The error says that it may have them, or not.
+fn is_title(cells: &[String], later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<bool> {
+    if let Some(chosen) = options.title_row {
+        return Ok(chosen != TitleRow::None);
+    }
+    let cells: Vec<String> = cells.iter().map(|cell| cell.to_lowercase()).collect();
+    let has = |name: &str| cells.contains(&name.to_lowercase());
+    let chosen = [&options.key, &options.sort, &options.value];
+    let is_a_title = |name: &String| !name.is_empty() && name.parse::<usize>().is_err() && has(name);
+    if options.whole || chosen.into_iter().flatten().any(is_a_title) {
+        return Ok(true);
+    }
+    if has("key") {
+        ensure!(cells[0] == "key" || has("value") || cells.len() > 2, "it may be a title row. {ASK_FOR_TITLE}");
+        return Ok(true);
+    }
+    let is_number = |cell: &[u8]| !cell.is_empty() && cell.iter().all(u8::is_ascii_digit);
+    let keys_are_numbers = later_keys.len() > 1 && later_keys.iter().all(|key| is_number(key));
+    let stands_out = keys_are_numbers && !is_number(cells[0].as_bytes());
+    let is_usual = cells.iter().all(|cell| USUAL_TITLES.contains(&cell.as_str()));
+    // Wider tables need --key anyway, and that error says more.
+    let is_readable = cells.len() == 2 || options.key.is_some();
+    ensure!(!(is_readable && (stands_out || is_usual)), "it looks like a title row. {ASK_FOR_TITLE}");
+    Ok(false)
+}

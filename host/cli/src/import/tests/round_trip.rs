@@ -1,0 +1,107 @@
+//! Every export can be imported again.
+
+use crate::export_csv;
+use crate::import::objects::Objects;
+use crate::import::{Entry, Options, Source, text};
+use crate::json_lines::LINE_BYTES_MAX;
+use crate::units::VALUE_BYTES_MAX;
+use mks::items::{Detail, json};
+use mks_proto::v1::{GetResponse, Item, Version};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use std::io::Cursor;
+
+/// Key, sort key, value and expiry.
+type Put = (Vec<u8>, Vec<u8>, Vec<u8>, u64);
+
+/// Pieces that mean something to a format, to a spreadsheet, or to the guesses of the import.
+const PIECES: [&str; 24] = [
+    ",", ";", "\t", "|", "\"", "'", "\\", "\n", "\r", " ", "\0", "{", "}", "[", "]", "=", "+", "-1", "key", "value",
+    "base64", "sep=", "\u{feff}", "名",
+];
+
+fn bytes(pieces_min: usize) -> impl Strategy<Value = Vec<u8>> {
+    let text = vec(prop::sample::select(&PIECES[..]), pieces_min..8).prop_map(|pieces| pieces.concat().into_bytes());
+    prop_oneof![5 => text, 1 => vec(any::<u8>(), pieces_min..8)]
+}
+
+fn item(key: &[u8], sort: &[u8], versions: impl IntoIterator<Item = (Vec<u8>, u64)>) -> Item {
+    let mut versions =
+        versions.into_iter().map(|(value, expires_ms)| Version { value: value.into(), written: 1, expires_ms });
+    let record = Some(GetResponse { version: versions.next(), siblings: versions.collect(), ..GetResponse::default() });
+    Item { partition_key: key.to_vec().into(), sort_key: sort.to_vec().into(), record, value_bytes: 0 }
+}
+
+fn json_lines(items: &[Item]) -> Vec<u8> {
+    items.iter().flat_map(|item| format!("{}\n", json(item, Detail::Data)).into_bytes()).collect()
+}
+
+fn csv(items: &[Item]) -> Vec<u8> {
+    export_csv::TITLE.bytes().chain(items.iter().flat_map(|item| export_csv::rows(item).unwrap())).collect()
+}
+
+fn puts(entries: impl Iterator<Item = anyhow::Result<Entry>>) -> Vec<Put> {
+    let items = entries.flat_map(|entry| entry.unwrap().items.unwrap());
+    let mut puts: Vec<Put> = items
+        .map(|item| {
+            let (key, value) = (item.key.unwrap(), item.value.unwrap());
+            (key.partition_key.into(), key.sort_key.into(), value.into(), item.expires_ms.unwrap_or(0))
+        })
+        .collect();
+    puts.sort();
+    puts
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 300, rng_seed: RngSeed::Fixed(7), failure_persistence: None, ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_keyspace_comes_back_as_it_was(
+        keys in vec((bytes(1), bytes(0), vec((bytes(0), prop_oneof![Just(0), any::<u64>()]), 1..4)), 0..16),
+        is_pipe: bool,
+    ) {
+        let items: Vec<Item> = keys.iter().map(|(key, sort, versions)| item(key, sort, versions.clone())).collect();
+        let mut expected: Vec<Put> = Vec::new();
+        for (key, sort, versions) in keys {
+            expected.extend(versions.into_iter().map(|(value, expires)| (key.clone(), sort.clone(), value, expires)));
+        }
+        expected.sort();
+        for export in [json_lines(&items), csv(&items)] {
+            let source = Source::recognise(Box::new(Cursor::new(export)), is_pipe, &Options::default()).unwrap();
+            prop_assert_eq!(&puts(source.entries), &expected);
+        }
+    }
+}
+
+#[test]
+fn the_limits_of_the_reader_follow_from_the_worst_value() {
+    // The length of a line is linear in that of its value.
+    let longest = |export: fn(&[Item]) -> Vec<u8>, byte: u8| {
+        let key = vec![byte; 64 << 10];
+        let length = |bytes: usize| export(&[item(&key, &key, [(vec![byte; bytes], u64::MAX)])]).len() as u64;
+        length(0) + (length(1_024) - length(0)) * (VALUE_BYTES_MAX / 1_024)
+    };
+    for byte in [0, b'"', 0xff] {
+        assert!(
+            longest(json_lines, byte) < LINE_BYTES_MAX && longest(csv, byte) < super::head::ROW_BYTES_MAX,
+            "{byte}"
+        );
+    }
+}
+
+#[test]
+fn the_limit_of_a_line_holds_for_each_sibling() {
+    let read = |line: Vec<u8>| {
+        let (input, _) = text::open(Box::new(Cursor::new(line)), None).unwrap();
+        let mut objects = Objects::new(input, Options::default()).unwrap();
+        objects.bytes_max = 100_000;
+        objects.next().unwrap().map(|entry| entry.items.unwrap().len())
+    };
+    let line = json_lines(&[item(b"k", b"", vec![(vec![0; 15_000], 0); 64])]);
+    assert_eq!(read(line.clone()).unwrap(), 64);
+    let other_list = String::from_utf8(line).unwrap().replace("siblings", "keys");
+    assert!(format!("{:#}", read(other_list.into()).unwrap_err()).contains("import that list"));
+}
