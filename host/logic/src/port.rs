@@ -132,7 +132,7 @@ pub trait Store: Read + Send + Sync {
     /// the store then answers everything with `Fatal` until it is opened again.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError>;
 
-    /// A frozen view: later batches do not show in it.
+    /// A frozen view of whole batches: later ones do not show in it. It waits for a batch that is being written.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 
     /// Figures for people and metrics. Cheap; estimates where the engine only has those.

@@ -32,7 +32,9 @@ use mks_logic::moves;
 use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
 use mks_logic::replica::{self, Outlines, Ports};
 use mks_logic::sync;
+use std::io;
 use std::mem;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -124,33 +126,34 @@ pub struct Disk {
     threads: Vec<JoinHandle<()>>,
 }
 
+/// Starts a thread whose panic stops the node: the jobs of its queue would never be answered.
+fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + 'static) -> io::Result<JoinHandle<()>> {
+    let (parts, why) = (parts.clone(), format!("the thread {name} panicked; this is a bug of my-key-store"));
+    thread::Builder::new().name(name.to_owned()).spawn(move || {
+        if catch_unwind(AssertUnwindSafe(|| work(&parts))).is_err() {
+            drop(parts.events.blocking_send(Event::StoreBroken(why)));
+        }
+    })
+}
+
 impl Disk {
     /// Starts one writer, `readers` readers, one more reader for comparisons with other owners and for scrubbing, and a
     /// thread that asks code for readers.
     ///
     /// # Errors
     /// When the system gives no thread.
-    pub fn start(parts: &DiskParts, readers: usize) -> std::io::Result<Self> {
+    pub fn start(parts: &DiskParts, readers: usize) -> io::Result<Self> {
         let (writes, write_queue) = channel();
         let (reads, read_queue) = channel();
-        let mut threads = Vec::new();
-        let writer = parts.clone();
-        threads
-            .push(thread::Builder::new().name("mks-writer".into()).spawn(move || write_jobs(&writer, &write_queue))?);
+        let mut threads = vec![spawn("mks-writer", parts, move |parts| write_jobs(parts, &write_queue))?];
         let read_queue = Arc::new(Mutex::new(read_queue));
         for i in 0..readers.max(1) {
-            let (parts, queue) = (parts.clone(), Arc::clone(&read_queue));
-            let name = format!("mks-reader-{i}");
-            threads.push(thread::Builder::new().name(name).spawn(move || read_jobs(&parts, &queue))?);
+            let queue = Arc::clone(&read_queue);
+            threads.push(spawn(&format!("mks-reader-{i}"), parts, move |parts| read_jobs(parts, &queue))?);
         }
-        let (looks, look_queue) = channel();
-        let looker = parts.clone();
-        let look = move || look_jobs(&looker, &look_queue);
-        threads.push(thread::Builder::new().name("mks-comparer".into()).spawn(look)?);
-        let (asks, ask_queue) = channel();
-        let asker = parts.clone();
-        let ask = move || ask_jobs(&asker, &ask_queue);
-        threads.push(thread::Builder::new().name("mks-asker".into()).spawn(ask)?);
+        let ((looks, look_queue), (asks, ask_queue)) = (channel(), channel());
+        threads.push(spawn("mks-comparer", parts, move |parts| look_jobs(parts, &look_queue))?);
+        threads.push(spawn("mks-asker", parts, move |parts| ask_jobs(parts, &ask_queue))?);
         let (outlines, partition_bits) = (Arc::clone(&parts.outlines), parts.partition_bits);
         let (writes, reads, looks, asks) = (Some(writes), Some(reads), Some(looks), Some(asks));
         let (gathered, gathered_reads) = (Vec::new(), Vec::new());

@@ -14,6 +14,7 @@
 mod directory;
 
 use crate::engine::{self, Birth, Engine};
+use crate::failure::Failure;
 use crate::files;
 use crate::mutex::lock;
 use crate::room::Room;
@@ -24,7 +25,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How long after its work was done a guest is asked whether there is more, and how long after it failed.
@@ -37,6 +38,7 @@ pub(crate) struct Component {
     directory: PathBuf,
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,
+    failure: Failure,
 }
 
 struct Shared {
@@ -73,12 +75,13 @@ impl Component {
             closing: Condvar::new(),
         });
         shared.ask(|_| Ok(()))?;
-        let keeper = thread::Builder::new().name("maintain".into()).spawn({
+        let failure = Failure::default();
+        let keeper = failure.spawn("maintain", {
             let (shared, room) = (Arc::clone(&shared), Room::new(directory.to_owned(), reserve_bytes));
             move || keep(name, &shared, &room)
         });
         let keeper = keeper.map_err(|e| StoreError::Io(format!("its maintenance thread can't be started: {e}")))?;
-        Ok(Self { name, directory: directory.to_owned(), shared, keeper: Some(keeper) })
+        Ok(Self { name, directory: directory.to_owned(), shared, keeper: Some(keeper), failure })
     }
 }
 
@@ -86,23 +89,27 @@ impl Drop for Component {
     fn drop(&mut self) {
         *lock(&self.shared.closes) = true;
         self.shared.closing.notify_all();
-        if self.keeper.take().is_some_and(|keeper| keeper.join().is_err()) {
-            tracing::error!(engine = self.name, "the maintenance thread of the storage engine panicked");
-        }
+        drop(self.keeper.take().map(JoinHandle::join));
     }
 }
 
-/// Lets the guest do what can wait, until the store is closed.
-fn keep(name: &str, shared: &Shared, room: &Room) {
+/// Lets the guest do what can wait, until the store is closed or the engine has failed.
+fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
     let mut pause = MAINTAIN_EVERY;
     loop {
         let closes = lock(&shared.closes);
         let waited = shared.closing.wait_timeout_while(closes, pause, |closes| !*closes);
         if *waited.unwrap_or_else(PoisonError::into_inner).0 {
-            return;
+            return Ok(());
         }
         let began = Instant::now();
-        pause = match shared.ask(|guest| guest.maintain(room.look())) {
+        let maintained = shared.ask(|guest| guest.maintain(room.look()));
+        // The guest may have ignored it.
+        if shared.files.has_failed() {
+            return Err(StoreError::Fatal("an fsync has failed".into()));
+        }
+        pause = match maintained {
+            Err(fatal @ StoreError::Fatal(_)) => return Err(fatal),
             Ok(true) => began.elapsed(),
             Ok(false) => MAINTAIN_EVERY,
             Err(e) => {
@@ -191,11 +198,16 @@ impl Engine for Component {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.failure.check()?;
         self.shared.ask(|guest| guest.write(&batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         self.shared.files.sync_all().map_err(|e| StoreError::Fatal(format!("the files of {}: {e}", self.name)))
+    }
+
+    fn check(&self) -> Result<(), StoreError> {
+        self.failure.check()
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

@@ -50,7 +50,15 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// All of them are the end of the store, whatever their kind.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// A frozen view.
+    /// Whether the engine's own threads still work.
+    ///
+    /// # Errors
+    /// [`StoreError::Fatal`] after one of them has failed.
+    fn check(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// A frozen view. It may show a part of a batch that is being written.
     fn view(&self) -> Box<dyn Read + Send + '_>;
 
     /// How close writers are to being stopped by the engine: 0 far away, 1 there.

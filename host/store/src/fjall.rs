@@ -1,8 +1,10 @@
 //! fjall: an LSM tree in Rust. One keyspace per table.
 //!
 //! What its sources say, and what follows:
-//! - A batch is visible key by key to readers without a snapshot: every read here takes one.
-//! - A write, sync or worker that fails poisons the database: reported as the end of the store.
+//! - A batch is visible key by key to readers without a snapshot: every read here takes one. A flush or a compaction
+//!   shows a batch that is being written to new snapshots too, so the guard takes its snapshots between two batches.
+//! - A write, sync or worker that fails poisons the database: reported as the end of the store. So is a failure of a
+//!   thread that is started here.
 //! - It panics on some damaged files: a panic while opening or reading is damage.
 //! - A writer sleeps in steps of 100 ms while a keyspace has 4 full memtables, and spins from 20 sorted runs in level 0
 //!   on: [`Fjall::pressure`] reaches 1 before either.
@@ -23,6 +25,7 @@ mod write_back;
 
 use crate::effects::{Effects, settle};
 use crate::engine::{self, Birth, Engine};
+use crate::failure::Failure;
 use crate::files;
 use crate::options::Options;
 use bytes::Bytes;
@@ -74,6 +77,7 @@ const RUNS_HARD: f64 = 19.0;
 pub(crate) struct Fjall {
     trail: Trail,
     janitor: Janitor,
+    failure: Failure,
     tables: Tables,
     database: Database,
     directory: PathBuf,
@@ -141,12 +145,14 @@ impl Fjall {
         if birth == Birth::New {
             files::sync_tree(directory).map_err(|e| io_error(&e))?;
         }
-        let trail = Trail::start(directory).map_err(|e| io_error(&e))?;
+        let failure = Failure::default();
+        let trail = Trail::start(directory, failure.clone()).map_err(|e| io_error(&e))?;
         let keyspaces = Table::ALL.map(|table| tables.of(table).clone()).into();
-        let janitor = Janitor::start(directory, &database, keyspaces, growing).map_err(|e| io_error(&e))?;
+        let janitor = Janitor::start(directory, &database, keyspaces, growing, &failure).map_err(|e| io_error(&e))?;
         Ok(Self {
             trail,
             janitor,
+            failure,
             tables,
             database,
             directory: directory.to_owned(),
@@ -327,6 +333,7 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        self.failure.check()?;
         let effects = settle(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
         self.commit(effects)
     }
@@ -340,6 +347,10 @@ impl Engine for Fjall {
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))
+    }
+
+    fn check(&self) -> Result<(), StoreError> {
+        self.failure.check()
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {

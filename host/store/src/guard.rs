@@ -121,6 +121,16 @@ impl Guard {
         }
     }
 
+    /// A read notices a failed thread of the engine too, so that a node without writes stops as well.
+    fn check_read(&self) -> Result<(), StoreError> {
+        if self.fate.read_only.get().is_none()
+            && let Err(failure) = self.engine.check()
+        {
+            self.fate.failed_write(&failure, self.disk.as_ref());
+        }
+        self.fate.check()
+    }
+
     /// Applies one batch and returns how many were applied up to it.
     fn write(&self, mut batch: Batch, bytes: u64) -> Result<u64, StoreError> {
         let mut line = lock(&self.line);
@@ -231,17 +241,17 @@ impl Drop for Guard {
 
 impl Read for Guard {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.fate.check()?;
+        self.check_read()?;
         if is_stored_key(key) { self.engine.get(table, key) } else { Ok(None) }
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.fate.check()?;
+        self.check_read()?;
         self.engine.scan(table, start, end, visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.fate.check()?;
+        self.check_read()?;
         self.engine.scan_back(table, start, end, visit)
     }
 }
@@ -265,6 +275,7 @@ impl Store for Guard {
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
+        let _no_batch_in_progress = lock(&self.line);
         Box::new(View { fate: &self.fate, view: self.engine.view() })
     }
 

@@ -20,6 +20,7 @@
 
 mod engine;
 mod mutex;
+mod failure;
 mod throttle;
 mod line;
 mod files;

@@ -124,6 +124,11 @@ impl Directory {
         synced.inspect_err(|_| lock(&self.state).failed = true)
     }
 
+    /// Whether an fsync has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        lock(&self.state).failed
+    }
+
     fn sync_one(&self, name: &str, file: &File) -> Result<(), FileError> {
         // Of two fsyncs of one file at once only one hears that writing failed.
         let _turn = lock(&self.syncing);

@@ -4,7 +4,7 @@
 //! level 0 can stay full, and writers that wait for it never cause the next flush.
 
 use super::{calm, read_error};
-use fjall::{AbstractTree as _, Database, Keyspace};
+use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use mks_logic::port::StoreError;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -14,30 +14,27 @@ const RUNS: usize = 4;
 /// How often the trees are looked at while a compaction is due, and otherwise.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
-/// The pause after a compaction that failed. It changed nothing; fjall stops the store when one of its own fails.
-const FAILED_PERIOD: Duration = Duration::from_secs(30);
 
-/// Runs until the sender of `stopped` is dropped.
-pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) {
+/// Runs until the sender of `stopped` is dropped, or a compaction fails.
+///
+/// After a failed compaction, the file `current` may name a version that the next flush overwrites. So it is fatal.
+pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) -> Result<(), StoreError> {
     let mut period = IDLE_PERIOD;
     while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
         let fullest = keyspaces.iter().max_by_key(|keyspace| keyspace.tree.l0_run_count());
         period = match fullest.filter(|keyspace| keyspace.tree.l0_run_count() >= RUNS) {
             None => IDLE_PERIOD,
             Some(_) if database.active_compactions() > 0 => BUSY_PERIOD,
-            Some(keyspace) => match compact(database, keyspace) {
-                Ok(()) => BUSY_PERIOD,
-                Err(error) => {
-                    tracing::error!(table = &**keyspace.name(), %error, "fjall could not compact");
-                    FAILED_PERIOD
-                }
-            },
+            Some(keyspace) => compact(database, keyspace).map(|()| BUSY_PERIOD)?,
         };
     }
+    Ok(())
 }
 
 /// Does what a worker of fjall does.
 fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
+    // Fails if a worker of fjall has failed.
+    database.persist(PersistMode::Buffer).map_err(|error| read_error(&error))?;
     let strategy = keyspace.config.compaction_strategy.clone();
     let unseen_below = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
     calm(|| keyspace.tree.compact(strategy, unseen_below).map_err(|error| read_error(&error.into())))
@@ -50,20 +47,34 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::time::Instant;
 
-    #[test]
-    fn a_full_level_0_is_compacted_without_another_flush() {
-        let directory = tempfile::tempdir().unwrap();
-        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().unwrap();
+    fn with_full_level_0(directory: &std::path::Path) -> (Database, Keyspace) {
+        let database = Database::builder(directory).worker_threads_unchecked(0).open().unwrap();
         let keyspace = database.keyspace("records", KeyspaceCreateOptions::default).unwrap();
         for round in 0..19 {
             keyspace.insert("key", [round]).unwrap();
             keyspace.tree.flush_active_memtable(0).unwrap();
         }
         assert_eq!(keyspace.tree.l0_run_count(), 19);
+        (database, keyspace)
+    }
+
+    #[test]
+    fn a_compaction_that_fails_ends_the_thread_with_its_error() {
+        let directory = tempfile::tempdir().unwrap();
+        let (database, keyspace) = with_full_level_0(directory.path());
+        std::fs::rename(keyspace.path().join("tables"), directory.path().join("lost")).unwrap();
+        let (_running, stopped) = channel();
+        assert!(run(&database, &[keyspace], &stopped).is_err());
+    }
+
+    #[test]
+    fn a_full_level_0_is_compacted_without_another_flush() {
+        let directory = tempfile::tempdir().unwrap();
+        let (database, keyspace) = with_full_level_0(directory.path());
         let (running, stopped) = channel();
         std::thread::scope(|scope| {
             let (database, keyspaces, begun) = (&database, [keyspace.clone()], Instant::now());
-            scope.spawn(move || run(database, &keyspaces, &stopped));
+            scope.spawn(move || run(database, &keyspaces, &stopped).unwrap());
             while keyspace.tree.l0_run_count() >= RUNS && begun.elapsed() < Duration::from_secs(60) {
                 std::thread::sleep(BUSY_PERIOD);
             }

@@ -5,13 +5,14 @@ use super::compactor;
 use super::journal;
 use super::trash::Trash;
 use super::write_back::WriteBack;
+use crate::failure::Failure;
 use fjall::{AbstractTree as _, Database, Keyspace};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How often growing files are looked at, and how often anything else.
@@ -35,15 +36,18 @@ impl Janitor {
         database: &Database,
         keyspaces: Vec<Keyspace>,
         files: Arc<WriteBack>,
+        failure: &Failure,
     ) -> io::Result<Self> {
         let ((wake, woken), (hold, to_hold), (running, stopped)) = (sync_channel(1), channel(), channel());
         let next = keyspaces.iter().map(|keyspace| (keyspace.clone(), keyspace.tree.next_table_id())).collect();
         let (directory, database, trees) = (directory.to_owned(), database.clone(), keyspaces.clone());
-        let thread = |name: &str| thread::Builder::new().name(name.to_owned());
         let threads = vec![
-            thread("table-trail").spawn(move || follow_tables(next, &files, &woken, &hold))?,
-            thread("trash").spawn(move || empty_trash(&directory, &to_hold))?,
-            thread("compactor").spawn(move || compactor::run(&database, &trees, &stopped))?,
+            failure.spawn("table-trail", move || {
+                follow_tables(next, &files, &woken, &hold);
+                io::Result::Ok(())
+            })?,
+            failure.spawn("trash", move || empty_trash(&directory, &to_hold))?,
+            failure.spawn("compactor", move || compactor::run(&database, &trees, &stopped))?,
         ];
         Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
     }
@@ -83,20 +87,20 @@ fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Rece
     }
 }
 
-fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) {
+fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> {
     let (mut trash, mut new, mut collected) = (Trash::default(), Vec::new(), Instant::now());
     let mut pause = IDLE_PERIOD;
     loop {
         match to_hold.recv_timeout(pause) {
             Ok(path) => new.push((Instant::now(), path)),
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if collected.elapsed() >= IDLE_PERIOD {
             // A table gets its number a moment before its file exists.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
-            trash.collect();
+            trash.collect()?;
             collected = Instant::now();
         }
         // The disk is free for others at least half of the time.

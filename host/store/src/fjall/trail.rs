@@ -11,15 +11,16 @@
 //! hears it as well.
 
 use super::journal;
+use crate::failure::Failure;
 use crate::mutex::lock;
 use mks_logic::port::StoreError;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 
 /// Bytes in the journal, not synced by anybody, from which on the disk is asked to take them.
 const UNSYNCED_MAX: u64 = 2 << 20;
@@ -31,7 +32,7 @@ pub(super) struct Trail {
     /// something was lost.
     newest: Mutex<Option<(PathBuf, File)>>,
     unsynced: AtomicU64,
-    failed: Arc<OnceLock<String>>,
+    failure: Failure,
     /// `None` only while it is dropped.
     wake: Option<SyncSender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -39,20 +40,17 @@ pub(super) struct Trail {
 
 impl Trail {
     /// Follows the journals in `directory`.
-    pub(super) fn start(directory: &Path) -> io::Result<Self> {
+    pub(super) fn start(directory: &Path, failure: Failure) -> io::Result<Self> {
         let mut newest = None;
         turn(directory, &mut newest)?;
         let (wake, asked) = sync_channel(1);
-        let failed = Arc::new(OnceLock::new());
-        let thread = thread::Builder::new().name("journal-trail".into()).spawn({
-            let (directory, failed) = (directory.to_owned(), Arc::clone(&failed));
-            move || follow(&directory, &asked, &failed)
-        })?;
+        let followed = directory.to_owned();
+        let thread = failure.spawn("journal-trail", move || follow(&followed, &asked))?;
         Ok(Self {
             directory: directory.to_owned(),
             newest: Mutex::new(newest),
             unsynced: AtomicU64::new(0),
-            failed,
+            failure,
             wake: Some(wake),
             thread: Some(thread),
         })
@@ -66,7 +64,7 @@ impl Trail {
             // A full channel: one is about to begin, and takes these bytes along.
             let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
         }
-        self.check()
+        self.failure.check()
     }
 
     /// Brings all that was written to the disk. Any error is the end of the store.
@@ -75,17 +73,10 @@ impl Trail {
         let synced = turn(&self.directory, &mut newest)
             .and_then(|()| newest.as_ref().map_or(Ok(()), |(_, journal)| journal.sync_data()));
         if let Err(e) = synced {
-            let _ = self.failed.set(e.to_string());
+            self.failure.set(not_written(&e));
         }
         self.unsynced.store(0, Ordering::Relaxed);
-        self.check()
-    }
-
-    fn check(&self) -> Result<(), StoreError> {
-        match self.failed.get() {
-            Some(why) => Err(StoreError::Fatal(format!("fjall's journal could not be written back: {why}"))),
-            None => Ok(()),
-        }
+        self.failure.check()
     }
 }
 
@@ -96,13 +87,12 @@ impl Drop for Trail {
     }
 }
 
-fn follow(directory: &Path, asked: &Receiver<()>, failed: &OnceLock<String>) {
-    while asked.recv().is_ok() {
-        if let Err(e) = write_back(directory) {
-            let _ = failed.set(e.to_string());
-            return;
-        }
-    }
+fn follow(directory: &Path, asked: &Receiver<()>) -> Result<(), String> {
+    asked.iter().try_for_each(|()| write_back(directory)).map_err(|e| not_written(&e))
+}
+
+fn not_written(error: &io::Error) -> String {
+    format!("fjall's journal could not be written back: {error}")
 }
 
 /// Syncs the newest journal. Those before it were synced when it was begun.
@@ -143,7 +133,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         assert!(write_back(directory.path()).is_ok(), "no journal yet");
         std::fs::write(directory.path().join("1.jnl"), "older").expect("a file");
-        let trail = Trail::start(directory.path()).expect("a thread");
+        let trail = Trail::start(directory.path(), Failure::default()).expect("a thread");
         trail.wrote(UNSYNCED_MAX - 1).expect("nothing to do");
         trail.sync().expect("a file");
         trail.wrote(UNSYNCED_MAX - 1).expect("nothing to do: it was synced");
@@ -154,7 +144,7 @@ mod tests {
         let begin = std::time::Instant::now();
         while trail.wrote(0).is_ok() {
             assert!(begin.elapsed().as_secs() < 30, "the newest journal was never looked at");
-            thread::yield_now();
+            std::thread::yield_now();
         }
         assert!(matches!(trail.wrote(0), Err(StoreError::Fatal(why)) if why.contains("written back")));
         std::fs::remove_file(directory.path().join("2.jnl")).expect("a socket");

@@ -4,9 +4,9 @@
 //! mounted with `discard`. So new files are held open here. fjall's removal then only takes their names, and they are
 //! truncated afterwards. The kernel frees the rest when the process ends, however it ends.
 
-use crate::files::sync_directory;
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -42,22 +42,25 @@ impl Trash {
     }
 
     /// Finds the files that fjall has deleted. One with another name, such as a hard link of a backup, stays whole.
-    pub(super) fn collect(&mut self) {
+    /// The error is that of an fsync.
+    pub(super) fn collect(&mut self) -> io::Result<()> {
         for (path, file) in std::mem::take(&mut self.held) {
             if !matches!(path.try_exists(), Ok(false)) {
                 self.held.push_back((path, file));
             } else if let Ok(metadata) = file.metadata()
                 && metadata.nlink() == 0
                 && metadata.len() > PIECE_BYTES
-                // Without the fsync, a power cut could bring the name back with a part of the contents.
-                && path.parent().is_some_and(|directory| sync_directory(directory).is_ok())
+                && let Some(Ok(directory)) = path.parent().map(File::open)
             {
+                // Without the fsync, a power cut could bring the name back with a part of the contents.
+                directory.sync_all()?;
                 self.waiting.push_back((file, metadata.len()));
             }
         }
         while self.waiting.iter().map(|(_, bytes)| bytes).sum::<u64>() > WAITING_BYTES_MAX {
             self.waiting.pop_front();
         }
+        Ok(())
     }
 
     /// Frees one piece. Returns false when nothing waits.
@@ -89,7 +92,7 @@ mod tests {
         fs::hard_link(&linked, &backup).unwrap();
         fs::remove_file(&linked).unwrap();
         fs::remove_file(&deleted).unwrap();
-        trash.collect();
+        trash.collect().unwrap();
         assert!(trash.free_piece());
         assert_eq!(watched.metadata().unwrap().len(), 2 * PIECE_BYTES);
         while trash.free_piece() {}

@@ -15,6 +15,7 @@ mod power;
 mod power_disk;
 mod shadow;
 mod skip;
+mod snapshots;
 mod space;
 mod swap;
 
