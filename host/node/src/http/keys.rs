@@ -11,7 +11,9 @@ use crate::net::{Share, Unread};
 use crate::security::Caller;
 use axum::body::{Body, HttpBody};
 use axum::extract::State;
-use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{
+    CONTENT_RANGE, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, X_CONTENT_TYPE_OPTIONS,
+};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -34,6 +36,9 @@ const EXPIRES_MS: HeaderName = HeaderName::from_static("mks-expires-ms");
 const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Browsers must not take a stored value for a page of ours.
 const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
+/// Headers that make a write conditional or partial. Ignoring one would replace a value against the client's will.
+const UNSUPPORTED: [HeaderName; 4] = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE];
 
 /// What every write may choose.
 const WRITE_PARAMS: [&str; 6] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id"];
@@ -94,10 +99,16 @@ pub(super) async fn delete(
 }
 
 /// `GET /get?key=`: the value as text.
-pub(super) async fn get_text(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
+pub(super) async fn get_text(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
     let found = async {
         let key = text_key(Params::parse(query(&uri), &["key"])?.take("key"))?;
-        read(&handle, &caller, GetRequest { key: Some(key), options: None }).await
+        let options = Some(ReadOptions { session: session_of(&headers)?, ..ReadOptions::default() });
+        read(&handle, &caller, GetRequest { key: Some(key), options }).await
     };
     answer(&handle, found.await.map(|found| raw(found, "text/plain; charset=utf-8")))
 }
@@ -120,6 +131,7 @@ pub(super) async fn set_text(
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &["key", "value"])?;
         let (mut key, mut value) = (params.take("key"), params.take("value"));
+        let options = Some(write_options(&mut params, &headers)?);
         if method == Method::POST && value.is_none() {
             // Every byte of a form may take three.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
@@ -133,9 +145,9 @@ pub(super) async fn set_text(
         }
         let key = text_key(key)?;
         let value = value.ok_or_else(|| Fault::invalid("the request has no value; use /set?key=KEY&value=VALUE"))?;
-        write(&handle, &caller, |checker| checker.put(PutRequest { key: Some(key), value, options: None })).await
+        write(&handle, &caller, |checker| checker.put(PutRequest { key: Some(key), value, options })).await
     };
-    answer(&handle, written.await.map(|_| "ok\n".into_response()))
+    answer(&handle, written.await.map(|written| with_tokens(&written, "ok\n")))
 }
 
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
@@ -202,6 +214,12 @@ fn is_form(headers: &HeaderMap) -> bool {
 }
 
 fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
+    if let Some(name) = UNSUPPORTED.iter().find(|name| headers.contains_key(*name)) {
+        return Err(Fault::invalid(format!(
+            "the header {name} is not supported: a write has no condition, and replaces the whole value. Nothing was \
+             written"
+        )));
+    }
     Ok(WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? })
 }
 
@@ -281,7 +299,11 @@ fn siblings(found: GetResponse) -> Response {
 fn written_json(written: WriteResponse) -> Response {
     let stamp = written.written.to_string();
     let json = json!({ "written": stamp, "acks": written.acks, "hints": written.hints });
-    let mut response = Json(json).into_response();
+    with_tokens(&written, Json(json))
+}
+
+fn with_tokens(written: &WriteResponse, body: impl IntoResponse) -> Response {
+    let mut response = body.into_response();
     put_token(response.headers_mut(), CONTEXT, &written.context);
     put_token(response.headers_mut(), SESSION, &written.session);
     response

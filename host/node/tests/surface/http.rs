@@ -425,3 +425,19 @@ async fn a_request_under_way_is_answered_when_the_node_stops() {
     assert_eq!(request.await.unwrap(), 200);
     node.stopped().await;
 }
+
+#[tokio::test]
+async fn no_write_loses_a_header_that_changes_its_meaning() {
+    let node = FakeNode::start().await;
+    for (method, path) in [("PUT", format!("{KEYS}/k")), ("DELETE", format!("{KEYS}/k")), ("POST", "/set?key=k".into())] {
+        for header in ["if-match: \"1\"", "if-none-match: *", "if-unmodified-since: 0", "content-range: bytes 1-1/2"] {
+            let page = ask_with(&node, method, &path, &format!("{header}\r\n"), b"v").await;
+            assert_eq!(page.error(), (400, "INVALID".into()), "{method} {header}");
+        }
+    }
+    assert!(node.seen().is_empty());
+    for path in ["/set?key=k&value=v", "/get?key=k"] {
+        assert!(ask_with(&node, "GET", path, "mks-session: new\r\n", b"").await.headers.contains_key("mks-session"));
+    }
+    node.stopped().await;
+}
