@@ -33,7 +33,7 @@ pub struct Budget {
     pub engine: u64,
     /// The cache of outlines.
     pub outlines: u64,
-    /// Requests that are arriving; and as much again for answers that clients have not read.
+    /// Requests that are arriving; and as much again for unread answers, and for unread pages of streams.
     pub intake: usize,
     /// Messages that wait for one other node.
     pub outbox: usize,

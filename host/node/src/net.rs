@@ -3,6 +3,7 @@
 mod authority;
 mod files;
 mod intake;
+mod outgoing;
 mod oversize;
 #[cfg(test)]
 mod pieces;
@@ -12,9 +13,10 @@ mod unread;
 pub(crate) use files::files_max;
 pub use intake::Intake;
 pub(crate) use intake::{Metered, Share};
+pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
 pub use serve::{CallLimits, serve_routes};
-pub(crate) use unread::Outgoing;
+pub(crate) use unread::Pool;
 pub use unread::{Held, Unread};
 
 use crate::metrics::{Metrics, Surface};
@@ -161,6 +163,12 @@ pub(crate) async fn secure(
         secured = secured => secured,
         () = stopping.wait() => None,
     }
+}
+
+/// Logs that a connection ends because of [`Unread::stalled`].
+pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
+    let (surface, client) = (surface.word(), connection.address);
+    tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
 }
 
 /// Closes a connection whose client may still be sending. Many clients read the answer only when they have sent

@@ -3,7 +3,7 @@
 use mks_logic::limits::Limits;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 /// What may be read at once before a scan is held back.
@@ -12,10 +12,41 @@ const BURST: Duration = Duration::from_millis(100);
 /// All scans and watches of a node.
 #[derive(Debug)]
 pub struct Scans {
-    places: Arc<Semaphore>,
+    places: Places,
     places_max: usize,
-    watched: Arc<Semaphore>,
+    watched: Places,
     pace: Pace,
+}
+
+#[derive(Debug)]
+struct Places {
+    free: Arc<Semaphore>,
+    refused: Arc<Notify>,
+}
+
+impl Places {
+    fn new(count: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(count)), refused: Arc::default() }
+    }
+
+    fn take(&self, count: u32) -> Option<Place> {
+        let taken = Arc::clone(&self.free).try_acquire_many_owned(count).inspect_err(|_| self.refused.notify_waiters());
+        Some(Place { _taken: taken.ok()?, refused: Arc::clone(&self.refused) })
+    }
+}
+
+/// The place of a scan or a watch; free again when dropped.
+#[derive(Debug)]
+pub struct Place {
+    _taken: OwnedSemaphorePermit,
+    refused: Arc<Notify>,
+}
+
+impl Place {
+    /// Returns when the next client finds no place.
+    pub(crate) async fn wanted(&self) {
+        self.refused.notified().await;
+    }
 }
 
 impl Scans {
@@ -23,8 +54,7 @@ impl Scans {
     #[must_use]
     pub fn new(limits: &Limits) -> Arc<Self> {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
-        let places = Arc::new(Semaphore::new(limits.scans_max));
-        let watched = Arc::new(Semaphore::new(limits.watched_partitions_max));
+        let (places, watched) = (Places::new(limits.scans_max), Places::new(limits.watched_partitions_max));
         Arc::new(Self { places, places_max: limits.scans_max, watched, pace: Pace::new(rate) })
     }
 
@@ -32,14 +62,14 @@ impl Scans {
     ///
     /// # Errors
     /// How many there are, if all are taken.
-    pub fn enter(&self) -> Result<OwnedSemaphorePermit, usize> {
-        Arc::clone(&self.places).try_acquire_owned().map_err(|_| self.places_max)
+    pub fn enter(&self) -> Result<Place, usize> {
+        self.places.take(1).ok_or(self.places_max)
     }
 
     /// Room for a watch of this number of partitions, until it is dropped. `None`: there is none.
     #[must_use]
-    pub fn watch(&self, partitions: u32) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.watched).try_acquire_many_owned(partitions).ok()
+    pub fn watch(&self, partitions: u32) -> Option<Place> {
+        self.watched.take(partitions)
     }
 
     /// The rate that all scans, and all replays for watchers, share.

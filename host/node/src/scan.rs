@@ -6,10 +6,10 @@
 
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
-use crate::net::Stopping;
+use crate::net::{Held, Unread};
 use crate::pace::Pace;
-use crate::security::{Action, Caller};
-use crate::stream::{Parts, call_patiently, deliver};
+use crate::security::Action;
+use crate::stream::{Parts, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use futures_util::stream::try_unfold;
 use mks_logic::event::{Answer, Operation, Request};
@@ -18,7 +18,6 @@ use mks_logic::page::{Listed, Span};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// Keys, and bytes of them, after which a step is over; and the time after which it is over in any case.
@@ -56,40 +55,57 @@ pub struct Step {
     pub next: bytes::Bytes,
     /// Partitions that are left.
     pub partitions_left: u32,
+    /// The memory of `found`.
+    pub(crate) room: Option<Held>,
+}
+
+/// Starts a scan. It reads until the client has all keys, goes away, or loses its right.
+///
+/// # Errors
+/// [`Reason::Busy`] when the node has as many scans as it may.
+pub(crate) fn start(handle: &Handle, reader: Reader, walk: Walk) -> Result<Parts<(Step, Seals)>, Fault> {
+    let place = handle.scans.enter().map_err(|places| {
+        let message = format!(
+            "this node serves {places} scans already, its limit (limits.scans_max); nothing was read. Try again \
+             later, or ask another node"
+        );
+        Fault::new(Reason::Busy, message)
+    })?;
+    let (Reader { caller, unread, stopping }, reads) = (reader, (Action::SCAN, walk.keyspace));
+    let scan = Scan { handle: handle.clone(), pace: Pace::new(walk.bytes_per_second), walk, unread };
+    let steps = try_unfold(Some(scan), |scan| async {
+        let Some(mut scan) = scan else { return Ok(None) };
+        let (step, seals) = (scan.next().await?, scan.handle.seals(&scan.walk.request));
+        let goes_on = scan.walk.limit > 0 && !step.next.is_empty();
+        Ok(Some(((step, seals), goes_on.then_some(scan))))
+    });
+    Ok(caller.guard(reads, deliver(steps, place, stopping), |(step, _)| &step.found))
 }
 
 /// A scan under way.
-#[derive(Debug)]
-pub struct Scan {
+struct Scan {
     handle: Handle,
     walk: Walk,
     pace: Pace,
-    _place: OwnedSemaphorePermit,
+    unread: Arc<Unread>,
 }
 
 impl Scan {
-    /// Begins to read.
-    ///
-    /// # Errors
-    /// [`Reason::Busy`] when the node has as many scans as it may.
-    pub fn begin(handle: &Handle, walk: Walk) -> Result<Self, Fault> {
-        let place = handle.scans.enter().map_err(|places| {
-            let message = format!(
-                "this node serves {places} scans already, its limit (limits.scans_max); nothing was read. Try again \
-                 later, or ask another node"
-            );
-            Fault::new(Reason::Busy, message)
-        })?;
-        Ok(Self { handle: handle.clone(), pace: Pace::new(walk.bytes_per_second), walk, _place: place })
+    /// The next step, once the node has room for it.
+    async fn next(&mut self) -> Result<Step, Fault> {
+        let mut room = self.unread.reserve_page().await;
+        let step = read_into(&mut room, self.read()).await?;
+        room.resize(step.found.iter().map(Listed::bytes).sum());
+        Ok(Step { room: Some(room), ..step })
     }
 
     /// The next keys.
     ///
     /// # Errors
     /// Why a page can't be read, after some tries. The scan is over.
-    async fn next(&mut self) -> Result<Step, Fault> {
+    async fn read(&mut self) -> Result<Step, Fault> {
         let begun = Instant::now();
-        let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0 };
+        let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0, room: None };
         let (mut bytes, seals) = (0, self.handle.seals(&self.walk.request));
         loop {
             let answer = self.page(STEP_KEYS - step.found.len()).await?;
@@ -123,19 +139,6 @@ impl Scan {
                 return Ok(step);
             }
         }
-    }
-
-    /// Reads until the client has all keys, goes away, or loses its right.
-    #[must_use]
-    pub fn stream(self, caller: Arc<Caller>, stopping: Stopping) -> Parts<(Step, Seals)> {
-        let reads = (Action::SCAN, self.walk.keyspace);
-        let steps = try_unfold(Some(self), |scan| async {
-            let Some(mut scan) = scan else { return Ok(None) };
-            let (step, seals) = (scan.next().await?, scan.handle.seals(&scan.walk.request));
-            let goes_on = scan.walk.limit > 0 && !step.next.is_empty();
-            Ok(Some(((step, seals), goes_on.then_some(scan))))
-        });
-        caller.guard(reads, deliver(steps, stopping), |(step, _)| &step.found)
     }
 
     async fn page(&mut self, room: usize) -> Result<Answer, Fault> {

@@ -2,11 +2,14 @@
 
 use crate::fault::{Fault, Reason, Retry};
 use crate::handle::Handle;
-use crate::net::Stopping;
+use crate::net::{Held, Stopping, Unread};
+use crate::pace::Place;
+use crate::security::Caller;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use mks_logic::event::{Answer, OpError, Request};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -14,11 +17,34 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// The pause before a request is tried again.
 const AGAIN: Duration = Duration::from_millis(200);
-/// A client that reads nothing for this time loses its stream, so that other clients get its place.
+/// A client that takes no part for this time loses its stream.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
+/// After this time it loses its stream when another client finds no place.
+const YIELD_AFTER: Duration = Duration::from_secs(10);
+/// A read that takes longer waits for an owner, and gives back the room that was reserved for its page.
+const RESERVED_FOR: Duration = Duration::from_secs(1);
+
+/// The client of a stream.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    pub(crate) caller: Arc<Caller>,
+    /// Of its connection.
+    pub(crate) unread: Arc<Unread>,
+    pub(crate) stopping: Stopping,
+}
 
 /// The parts of a stream. An error is its last item.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
+
+/// Reads a page into room that was reserved for it. The caller resizes `room` when it knows the page.
+pub(crate) async fn read_into<T>(room: &mut Held, read: impl Future<Output = T>) -> T {
+    let mut read = pin!(read);
+    if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
+        return page;
+    }
+    room.resize(0);
+    read.await
+}
 
 /// Sends a read again while owners are busy, down or moving, for up to `patience` after its first failure.
 pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Duration) -> Result<Answer, Fault> {
@@ -46,15 +72,17 @@ pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience:
 /// with an error, so that no client takes it for complete.
 pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
+    place: Place,
     stopping: Stopping,
 ) -> Parts<T> {
-    deliver_within(parts, stopping.wait(), READ_TIMEOUT)
+    deliver_within(parts, place, stopping.wait(), (YIELD_AFTER, READ_TIMEOUT))
 }
 
 fn deliver_within<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
+    place: Place,
     stops: impl Future<Output = ()> + Send + 'static,
-    read_timeout: Duration,
+    (yield_after, read_timeout): (Duration, Duration),
 ) -> Parts<T> {
     let (sender, receiver) = mpsc::channel(1);
     let cut = |why: &str| Fault::new(Reason::Busy, format!("{why}. Continue through any node, with the last token"));
@@ -62,8 +90,17 @@ fn deliver_within<T: Send + 'static>(
         let send_all = async {
             let mut parts = pin!(parts);
             while let Some(part) = parts.next().await.transpose()? {
-                if timeout(read_timeout, sender.send(Ok(part))).await.is_err() {
-                    return Err(cut(&format!("the client has read nothing for {} s", read_timeout.as_secs())));
+                let since = Instant::now();
+                let must_yield = async {
+                    sleep(yield_after).await;
+                    place.wanted().await;
+                };
+                tokio::select! {
+                    biased;
+                    _ = sender.send(Ok(part)) => {}
+                    _ = timeout(read_timeout, must_yield) => {
+                        return Err(cut(&format!("the client has read nothing for {} s", since.elapsed().as_secs())));
+                    }
                 }
             }
             Ok(())
@@ -73,6 +110,7 @@ fn deliver_within<T: Send + 'static>(
             () = stops => Err(cut("this node is stopping")),
             () = sender.closed() => Ok(()),
         };
+        drop(place);
         if let Err(fault) = ended {
             drop(sender.send(Err(fault)).await);
         }
@@ -83,15 +121,22 @@ fn deliver_within<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::sync::oneshot;
+    use crate::pace::Scans;
+    use mks_logic::limits::Limits;
 
     #[tokio::test]
     async fn a_client_that_reads_nothing_loses_its_place_and_gets_an_error_later() {
-        let (place, freed) = oneshot::channel::<()>();
-        let parts = futures_util::stream::iter(0..).map(move |number| Ok((number, place.is_closed())));
-        let stream = deliver_within(parts, std::future::pending(), Duration::from_millis(1));
-        freed.await.unwrap_err();
-        let all: Vec<_> = stream.map(|part| part.map_err(|fault| fault.reason)).collect().await;
-        assert_eq!(all, [Ok((0, false)), Err(Reason::Busy)]);
+        let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
+        // After its time is up, or when another client has asked for the place.
+        for times in [(never, soon), (soon, never)] {
+            let scans = Scans::new(&Limits { scans_max: 1, ..Limits::default() });
+            let parts = futures_util::stream::iter(0..).map(Ok);
+            let stream = deliver_within(parts, scans.enter().unwrap(), std::future::pending(), times);
+            while scans.enter().is_err() {
+                sleep(soon).await;
+            }
+            let all: Vec<_> = stream.map(|part| part.map_err(|fault| fault.reason)).collect().await;
+            assert_eq!(all, [Ok(0), Err(Reason::Busy)]);
+        }
     }
 }

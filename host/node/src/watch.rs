@@ -6,9 +6,9 @@
 use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
-use crate::net::Stopping;
-use crate::security::{Action, Caller};
-use crate::stream::{Parts, call_patiently, deliver};
+use crate::net::{Held, Unread};
+use crate::security::Action;
+use crate::stream::{Parts, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -18,9 +18,9 @@ use mks_logic::id::PartitionId;
 use mks_logic::page::Listed;
 use mks_logic::watch::{Cursor, Poll, Polled};
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// Pages that one watch reads at the same time.
@@ -47,18 +47,16 @@ pub struct Notice {
     pub reset: bool,
     /// All cursors are live: see [`Cursor::is_live`].
     pub live: bool,
+    /// The memory of `changes`.
+    pub(crate) _room: Option<Held>,
 }
 
 /// Starts a watch with these first polls, one for each partition.
 ///
 /// # Errors
 /// [`Reason::Busy`] when the node's clients watch too many partitions.
-pub fn start(
-    handle: &Handle,
-    caller: Arc<Caller>,
-    polls: Vec<Poll>,
-    stopping: Stopping,
-) -> Result<Parts<Notice>, Fault> {
+pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
+    let Reader { caller, unread, stopping } = reader;
     let reads = (Action::WATCH, polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
     let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
@@ -76,14 +74,14 @@ pub fn start(
         reads: 0,
         live: false,
         token_at: Instant::now(),
-        _place: place,
+        unread,
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
-    Ok(caller.guard(reads, deliver(notices, stopping), |notice| &notice.changes))
+    Ok(caller.guard(reads, deliver(notices, place, stopping), |notice| &notice.changes))
 }
 
-/// The position of a poll in [`Watch::polls`], and its answer.
-type Answered = Result<(usize, Polled), Fault>;
+/// The position of a poll in [`Watch::polls`], its answer, and the memory of its changes.
+type Answered = Result<(usize, Polled, Option<Held>), Fault>;
 
 struct Watch {
     handle: Arc<Handle>,
@@ -97,22 +95,41 @@ struct Watch {
     live: bool,
     /// When the last token was made.
     token_at: Instant,
-    _place: OwnedSemaphorePermit,
+    unread: Arc<Unread>,
 }
 
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
+        let unread = Arc::clone(&self.unread);
+        // It keeps its place among other streams while polls answer.
+        let mut turn = pin!(unread.reserve_page());
         loop {
-            while self.reads < READS_MAX
-                && let Some(at) = self.due.pop_front()
+            while (1..READS_MAX).contains(&self.reads)
+                && !self.due.is_empty()
+                && let Some(room) = unread.reserve_spare_page()
             {
-                self.reads += 1;
-                self.send(at);
+                self.read_next(room);
             }
-            let (at, polled) = self.running.next().await.ok_or_else(Fault::wrong_answer)??;
-            if let Some(notice) = self.answered(at, polled) {
-                return Ok(notice);
+            tokio::select! {
+                biased;
+                room = &mut turn, if self.reads == 0 && !self.due.is_empty() => {
+                    turn.set(unread.reserve_page());
+                    self.read_next(room);
+                }
+                answered = self.running.next(), if !self.running.is_empty() => {
+                    let (at, polled, room) = answered.ok_or_else(Fault::wrong_answer)??;
+                    if let Some(notice) = self.answered(at, polled, room) {
+                        return Ok(notice);
+                    }
+                }
             }
+        }
+    }
+
+    fn read_next(&mut self, room: Held) {
+        if let Some(at) = self.due.pop_front() {
+            self.reads += 1;
+            self.send(at, Some(room));
         }
     }
 
@@ -120,28 +137,36 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(Box::new(self.polls[at].clone()))) }
     }
 
-    fn send(&self, at: usize) {
+    /// Only a poll that reads needs `room`.
+    fn send(&self, at: usize, mut room: Option<Held>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
-            let Answer::Polled(polled) = call_patiently(&handle, &request, PATIENCE).await? else {
-                return Err(Fault::wrong_answer());
+            let call = call_patiently(&handle, &request, PATIENCE);
+            let answer = match &mut room {
+                Some(room) => read_into(room, Box::pin(call)).await,
+                None => call.await,
             };
+            let Answer::Polled(polled) = answer? else { return Err(Fault::wrong_answer()) };
+            if let Some(room) = &mut room {
+                room.resize(polled.changes.iter().map(Listed::bytes).sum());
+            }
             if polled.replayed_bytes > 0 {
                 handle.scans.pace().read(polled.replayed_bytes).await;
             }
-            Ok((at, *polled))
+            Ok((at, *polled, room))
         }));
     }
 
     /// Prepares the next poll of a partition. Returns what the client must hear of the answer.
-    fn answered(&mut self, at: usize, Polled { changes, cursor, reset, more, .. }: Polled) -> Option<Notice> {
+    fn answered(&mut self, at: usize, polled: Polled, room: Option<Held>) -> Option<Notice> {
+        let Polled { changes, cursor, reset, more, .. } = polled;
         let poll = &mut self.polls[at];
         let owner = |cursor: &Cursor| cursor.source.map(|source| source.node);
         let changed_owner = owner(&poll.cursor).is_some_and(|before| Some(before) != owner(&cursor));
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if poll.waits {
-            self.send(at);
+            self.send(at, None);
         } else if poll.cursor.pass.is_some() {
             // An unfinished pass has a key in the token, so it ends before another one begins.
             self.due.push_front(at);
@@ -162,6 +187,6 @@ impl Watch {
             self.token_at = Instant::now();
         }
         let (partition, seals) = (self.polls[at].span.partition, self.handle.seals(&self.request(at)));
-        Some(Notice { partition, changes, seals, token, reset, live: self.live })
+        Some(Notice { partition, changes, seals, token, reset, live: self.live, _room: room })
     }
 }

@@ -51,6 +51,7 @@ mod session;
 mod session_tokens;
 mod settling;
 mod shadows;
+mod stalls;
 mod storage_shadow;
 mod tutorial;
 mod upgrades;

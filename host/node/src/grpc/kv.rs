@@ -5,9 +5,10 @@ use super::session::Session;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::metrics::Surface;
-use crate::net::{Refused, Stopping, Unread};
-use crate::scan::{Scan, Step};
+use crate::net::{Pool, Refused, Stopping, Unread};
+use crate::scan::{self, Step};
 use crate::security::Caller;
+use crate::stream::Reader;
 use crate::token::Seals;
 use crate::trace::{Span, TRACEPARENT};
 use crate::watch;
@@ -40,6 +41,10 @@ impl KvService {
     fn unread<M>(&self, request: &Request<M>) -> Arc<Unread> {
         let known = request.extensions().get::<Arc<Unread>>().cloned();
         known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.intake)))
+    }
+
+    fn reader<M>(&self, request: &Request<M>) -> Result<Reader, Fault> {
+        Ok(Reader { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
     }
 
     /// Checks a message, asks the pump, and waits for its reply.
@@ -75,6 +80,12 @@ impl KvService {
             }
         })
     }
+}
+
+fn streamed<T>(stream: T) -> Response<T> {
+    let mut response = Response::new(stream);
+    response.extensions_mut().insert(Pool::Streams);
+    response
 }
 
 #[tonic::async_trait]
@@ -125,22 +136,22 @@ impl Kv for KvService {
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
-        let caller = Caller::of(&request)?;
-        let walk = self.check(&caller, |checker| checker.scan(request.into_inner()))?;
+        let reader = self.reader(&request)?;
+        let walk = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
         let partitions = walk.partitions.len() as u32;
-        let steps = Scan::begin(&self.handle, walk)?.stream(caller, self.stopping.clone());
-        let response = move |(Step { found, count, next, partitions_left }, seals)| {
+        let steps = scan::start(&self.handle, reader, walk)?;
+        let response = move |(Step { found, count, next, partitions_left, .. }, seals)| {
             let items = convert::items(found, &seals);
             ScanResponse { items, count, next, partitions, partitions_left }
         };
-        Ok(Response::new(steps.map(move |step| step.map(response).map_err(Status::from)).boxed()))
+        Ok(streamed(steps.map(move |step| step.map(response).map_err(Status::from)).boxed()))
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let caller = Caller::of(&request)?;
-        let polls = self.check(&caller, |checker| checker.watch(request.into_inner()))?;
-        let notices = watch::start(&self.handle, caller, polls, self.stopping.clone())?;
-        Ok(Response::new(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
+        let reader = self.reader(&request)?;
+        let polls = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
+        let notices = watch::start(&self.handle, reader, polls)?;
+        Ok(streamed(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
     }
 
     async fn session(&self, request: Request<Streaming<SessionRequest>>) -> Result<Response<Session>, Status> {

@@ -8,8 +8,9 @@ use crate::fault::Fault;
 use crate::grpc::convert::{self, check};
 use crate::handle::Handle;
 use crate::items::{Detail, json as item_json, token_text, watch_json};
-use crate::net::{Stopping, Unread};
-use crate::scan::{Scan, Step};
+use crate::net::{Pool, Stopping, Unread};
+use crate::scan::Step;
+use crate::stream::Reader;
 use crate::token::Seals;
 use crate::watch::Notice;
 use axum::body::Body;
@@ -22,6 +23,7 @@ use futures_util::StreamExt as _;
 use mks_proto::v1::Show;
 use serde_json::{Value, json};
 use std::convert::Infallible;
+use std::sync::Arc;
 
 /// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
 pub(super) async fn range(
@@ -54,6 +56,7 @@ pub(super) async fn range(
 pub(super) async fn scan(
     State(handle): State<Handle>,
     Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
     headers: HeaderMap,
@@ -63,13 +66,13 @@ pub(super) async fn scan(
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let walk = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((Scan::begin(&handle, walk)?.stream(caller, stopping), detail))
+        Ok((crate::scan::start(&handle, Reader { caller, unread, stopping }, walk)?, detail))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
         Ok((steps, detail)) => {
             let lines = steps.map(move |step| Ok::<_, Infallible>(lines(step, detail)));
-            ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response()
+            (Extension(Pool::Streams), [(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response()
         }
     }
 }
@@ -80,6 +83,7 @@ pub(super) async fn scan(
 pub(super) async fn watch(
     State(handle): State<Handle>,
     Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
     headers: HeaderMap,
@@ -91,9 +95,9 @@ pub(super) async fn watch(
         }
         let detail = detail(request.show);
         let polls = check(&handle, &caller, |checker| checker.watch(request))?;
-        let notices = crate::watch::start(&handle, caller, polls, stopping)?;
+        let notices = crate::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
         let events = Body::from_stream(notices.map(move |notice| Ok::<_, Infallible>(event(notice, detail))));
-        Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], events).into_response())
+        Ok((Extension(Pool::Streams), [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], events).into_response())
     };
     begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }

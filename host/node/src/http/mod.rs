@@ -95,10 +95,11 @@ async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handl
     }
     let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.intake));
     let metrics = handle.metrics;
-    let service = service_fn(move |mut request: Request<Incoming>| {
+    let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&client));
+        request.extensions_mut().insert(Arc::clone(&unread));
         let (answer, unread) = (router.call(request), Arc::clone(&unread));
-        Box::pin(async move { answer.await.map(|response| response.map(|body| Outgoing::new(body, unread))) })
+        Box::pin(async move { answer.await.map(|response| Outgoing::wrap(response, unread)) })
     });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -111,6 +112,7 @@ async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handl
     tokio::pin!(stop);
     let ended = tokio::select! {
         ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => ended,
+        () = unread.stalled() => return net::closed_stalled(Surface::Http, &client),
         () = &mut stop => {
             std::pin::Pin::new(&mut connection).graceful_shutdown();
             return drop(connection.await);

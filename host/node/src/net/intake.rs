@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
 /// For a request that has brought no more than this there is as much room again: the usual ones go on while large ones
@@ -18,13 +19,18 @@ pub(super) const SMALL_BYTES: usize = 64 << 10;
 /// Somebody who waits for a timer is woken sooner than this.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
-/// How much of unfinished requests a node holds, and may hold, bytes; and as much again of answers.
+/// How much of unfinished requests a node holds, and may hold, bytes; and as much again of answers, and of
+/// the pages of streams.
 #[derive(Debug)]
 pub struct Intake {
     pub(super) bytes_max: usize,
     bytes: AtomicUsize,
-    /// Answers that were not read: see [`super::Unread`].
-    pub(super) unread: AtomicUsize,
+    /// What clients have not read, for each [`super::Pool`].
+    pub(super) unread: [AtomicUsize; 2],
+    /// Streams wait here for room, in the order in which they came.
+    pub(super) turns: Mutex<()>,
+    /// Wakes the first of them.
+    pub(super) freed: Notify,
     /// Connections so far.
     pub(super) connections: AtomicU64,
 }
@@ -33,8 +39,14 @@ impl Intake {
     /// Room for so many bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
-        let (bytes, unread, connections) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicU64::new(0));
-        Arc::new(Self { bytes_max, bytes, unread, connections })
+        Arc::new(Self {
+            bytes_max,
+            bytes: AtomicUsize::new(0),
+            unread: Default::default(),
+            turns: Mutex::new(()),
+            freed: Notify::new(),
+            connections: AtomicU64::new(0),
+        })
     }
 }
 

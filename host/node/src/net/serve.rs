@@ -170,6 +170,7 @@ impl Door {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
+            () = visit.unread.stalled() => return net::closed_stalled(surface, &visit.connection),
             () = visit.idle() => {
                 connection.as_mut().graceful_shutdown();
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
@@ -234,7 +235,7 @@ impl Visit {
         if is_accepted(&response) {
             self.used.store(true, Ordering::Relaxed);
         }
-        response.map(|body| Outgoing::new(body, Arc::clone(&self.unread)))
+        Outgoing::wrap(response, Arc::clone(&self.unread))
     }
 
     /// Every call of a client passes here before its message is read. The peer service checks its callers itself.

@@ -29,7 +29,7 @@ pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
 #[derive(Debug)]
 pub struct Connection {
     pub(super) security: Arc<Security>,
-    pub(super) address: IpAddr,
+    pub(crate) address: IpAddr,
     pub(crate) port: Port,
     pub(crate) is_tls: bool,
     pub(crate) certificate: Option<Certificate>,

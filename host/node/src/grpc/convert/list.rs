@@ -38,7 +38,7 @@ fn item(Listed { key, versions, context, value_bytes }: Listed, seals: &Seals) -
 
 /// A message of a watch.
 #[must_use]
-pub fn watched(Notice { partition, changes, seals, token, reset, live }: Notice) -> WatchResponse {
+pub fn watched(Notice { partition, changes, seals, token, reset, live, .. }: Notice) -> WatchResponse {
     let change = |mut listed: Listed| {
         let written = listed.versions.iter().map(|version| version.written.0).max().unwrap_or(0);
         listed.versions.retain(|version| !version.is_tombstone());

@@ -1,0 +1,85 @@
+//! The body of a response on its way to a client.
+//!
+//! HTTP libraries take a frame whole, however little of it the client lets them send. So it counts until its last byte
+//! was written. They get it in chunks, so that a slow client can be told from one that has stalled.
+
+use super::unread::{Held, Pool, Unread, Unwritten};
+use bytes::Bytes;
+use hyper::Response;
+use hyper::body::{Body, Frame, SizeHint};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// A call takes as much by itself, so an answer that is no longer is not counted.
+const FREE_BYTES: usize = 8 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
+
+#[derive(Debug)]
+pub(crate) struct Outgoing<B> {
+    body: B,
+    unread: Arc<Unread>,
+    pool: Pool,
+    /// What is left of the present frame.
+    rest: Bytes,
+    /// A stream may hold much behind a small frame, so all frames but the first one count.
+    has_begun: bool,
+}
+
+impl<B> Outgoing<B> {
+    pub(crate) fn wrap(response: Response<B>, unread: Arc<Unread>) -> Response<Self> {
+        let pool = response.extensions().get().copied().unwrap_or_default();
+        response.map(|body| Self { body, unread, pool, rest: Bytes::new(), has_begun: false })
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
+    type Data = Bytes;
+    type Error = B::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let Self { body, unread, pool, rest, has_begun } = &mut *self;
+        if rest.is_empty() {
+            let frame = ready!(Pin::new(body).poll_frame(cx));
+            let data = match frame.map(|frame| frame.map(Frame::into_data)) {
+                Some(Ok(Ok(data))) => data,
+                Some(Ok(Err(trailers))) => return Poll::Ready(Some(Ok(trailers))),
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
+                None => return Poll::Ready(None),
+            };
+            if !std::mem::replace(has_begun, true) && data.len() <= FREE_BYTES {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            let held = Held::new(Arc::clone(unread), *pool, data.len());
+            *rest = Bytes::from_owner(Tracked { data, _until_dropped: held });
+        }
+        let data = if rest.len() > CHUNK_BYTES { rest.split_to(CHUNK_BYTES) } else { std::mem::take(rest) };
+        let chunk: Tracked<Unwritten> = Tracked { data, _until_dropped: unread.send() };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(chunk)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let (inner, rest, mut hint) = (self.body.size_hint(), self.rest.len() as u64, SizeHint::new());
+        hint.set_lower(inner.lower() + rest);
+        if let Some(upper) = inner.upper() {
+            hint.set_upper(upper + rest);
+        }
+        hint
+    }
+}
+
+/// Bytes that keep a guard for as long as they exist.
+struct Tracked<G> {
+    data: Bytes,
+    _until_dropped: G,
+}
+
+impl<G> AsRef<[u8]> for Tracked<G> {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
