@@ -68,7 +68,9 @@ pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
     // A new watch of existing keys begins with resets, and has missed nothing.
     let mut warns = !request.token.is_empty();
     let (mut watch, mut live, mut printed) = (client.watch(request), false, 0);
-    while args.limit.is_none_or(|limit| printed < limit) {
+    // Changes that no saved token covers would be printed again by the next run.
+    let mut is_unsaved = false;
+    while is_unsaved || args.limit.is_none_or(|limit| printed < limit) {
         let message = watch.next().await?;
         if message.reset && std::mem::take(&mut warns) && !output.is_json() {
             output.remark("the watch was away too long to know all deletes; keys that exist are printed again");
@@ -82,6 +84,7 @@ pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
         if let Some(path) = args.resume.as_ref().filter(|_| !message.token.is_empty()) {
             state_file::write_token(path, &message.token)?;
         }
+        is_unsaved = args.resume.is_some() && message.token.is_empty();
         live = message.live;
         warns |= live;
         printed += message.changes.len() as u64;

@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 /// Pages that one watch reads at the same time.
 const READS_MAX: usize = 8;
@@ -31,6 +31,8 @@ const POLL_MS: u64 = 10_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A token grows with the number of partitions, so a watch of several sends one only this often.
 const TOKEN_PERIOD: Duration = Duration::from_secs(1);
+/// It also sends one when no change has followed the last for this time.
+const TOKEN_AFTER_QUIET: Duration = Duration::from_millis(100);
 
 /// One message for the client: see `WatchResponse` in kv.proto.
 #[derive(Debug)]
@@ -74,6 +76,7 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
         reads: 0,
         live: false,
         token_at: Instant::now(),
+        token_due: None,
         unread,
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
@@ -95,6 +98,8 @@ struct Watch {
     live: bool,
     /// When the last token was made.
     token_at: Instant,
+    /// When the changes since that token get theirs, and the poll of the last change.
+    token_due: Option<(Instant, usize)>,
     unread: Arc<Unread>,
 }
 
@@ -110,6 +115,7 @@ impl Watch {
             {
                 self.read_next(room);
             }
+            let (token_due, last) = self.token_due.unwrap_or((self.token_at, 0));
             tokio::select! {
                 biased;
                 room = &mut turn, if self.reads == 0 && !self.due.is_empty() => {
@@ -122,6 +128,7 @@ impl Watch {
                         return Ok(notice);
                     }
                 }
+                () = sleep_until(token_due), if self.token_due.is_some() => return Ok(self.notice(last, true)),
             }
         }
     }
@@ -181,12 +188,18 @@ impl Watch {
         if changes.is_empty() && !needs_token {
             return None;
         }
+        Some(Notice { changes, reset, _room: room, ..self.notice(at, needs_token || self.polls.len() == 1) })
+    }
+
+    /// A message about the partition of a poll, still without changes.
+    fn notice(&mut self, at: usize, has_token: bool) -> Notice {
         let mut token = Bytes::new();
-        if needs_token || self.polls.len() == 1 {
+        self.token_due = (!has_token).then(|| (Instant::now() + TOKEN_AFTER_QUIET, at));
+        if has_token {
             token = cursor::seal_watch(self.handle.state.load().cluster, &self.polls);
             self.token_at = Instant::now();
         }
         let (partition, seals) = (self.polls[at].span.partition, self.handle.seals(&self.request(at)));
-        Some(Notice { partition, changes, seals, token, reset, live: self.live, _room: room })
+        Notice { partition, changes: Vec::new(), seals, token, reset: false, live: self.live, _room: None }
     }
 }

@@ -141,3 +141,21 @@ fn the_command_line_and_server_sent_events_continue_from_a_token() {
     assert!(id.starts_with("id: ") && changes[0]["expires_ms"].is_u64() && changes[1].is_null(), "{event}");
     assert_eq!(changes[0]["value"], "a\n\ndata: b");
 }
+
+#[test]
+fn short_runs_of_a_watch_of_a_keyspace_print_each_change_once() {
+    let cluster = Cluster::of(1);
+    let mks = |arguments: &[&str]| {
+        let output = mks_at(&cluster.addresses(), arguments);
+        assert_eq!(output.status, 0, "{output:?}");
+        output.text()
+    };
+    let file = cluster.path("position").to_string_lossy().into_owned();
+    mks(&["put", "first", "v"]);
+    let watch = ["watch", "--all", "--existing", "--limit", "1", "--resume", &file];
+    assert_eq!(mks(&watch), "put\tfirst\t\tv\n");
+    for key in ["a", "b", "c"] {
+        mks(&["put", key, "v"]);
+        assert_eq!(mks(&watch), format!("put\t{key}\t\tv\n"));
+    }
+}
