@@ -1,7 +1,7 @@
 //! Why a command failed: the text, the JSON and the exit code of each kind.
 
 use mks::boot::Expelled;
-use mks_client::Error;
+use mks_client::{Attempt, Error};
 use mks_proto::v1::{ErrorDetail, Severity};
 use serde_json::{Value, json};
 use tonic::Code;
@@ -54,6 +54,7 @@ impl From<mks_bench::Error> for Failure {
 /// What to do on the command line.
 fn remedy(error: &Error) -> &'static str {
     match error {
+        Error::Unreachable(attempts) if attempts.iter().any(Attempt::has_found_node) => "",
         Error::Unreachable(_) => "\nStart a node, or name other addresses with --addr HOST:PORT[,HOST:PORT]",
         _ => "",
     }
@@ -145,5 +146,15 @@ mod tests {
     fn who_finds_no_node_learns_how_to_name_one() {
         let failure = Failure::from(Error::Unreachable(Vec::new()));
         assert!(failure.to_string().contains("--addr") && failure.json()["reason"] == "UNREACHABLE", "{failure}");
+    }
+
+    #[test]
+    fn a_node_that_runs_need_not_be_started() {
+        let attempt = |reason: &str, detail| Attempt { address: "a:1".into(), reason: reason.into(), detail };
+        let dead = attempt("connection refused", None);
+        for running in [attempt("it is busy", Some(Box::default())), attempt("no answer within 22000 ms", None)] {
+            let failure = Failure::from(Error::Unreachable(vec![dead.clone(), running]));
+            assert!(!failure.to_string().contains("Start a node"), "{failure}");
+        }
     }
 }

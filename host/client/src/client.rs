@@ -2,7 +2,7 @@
 
 use crate::connect::{ANSWER_BYTES_MAX, Kept, Search, addresses, innermost, is_connection_lost, is_unsent, kv_client};
 use crate::credentials::{Channel, Credentials};
-use crate::error::{Attempt, Change, Error, NO_LEADER, detail_of, is_elsewhere};
+use crate::error::{Attempt, Change, Error, NO_LEADER, SILENCE, detail_of, is_elsewhere};
 use crate::routes::{Link, Routes};
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
@@ -255,7 +255,7 @@ impl Client {
                     (reason.clone(), Error::Lost { address: address.clone(), reason, change })
                 }
                 None => {
-                    let reason = format!("no answer within {} ms", waited.as_millis());
+                    let reason = format!("{SILENCE} {} ms", waited.as_millis());
                     (reason, Error::Silent { address: address.clone(), waited, change })
                 }
             };

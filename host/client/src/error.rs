@@ -7,6 +7,8 @@ use tonic::{Code, Status};
 
 /// A node that is cut off from the majority gives this reason. Others may not be.
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
+/// Begins the reason of an attempt whose request was sent and not answered.
+pub(crate) const SILENCE: &str = "no answer within";
 
 /// A node that did not serve a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +19,14 @@ pub struct Attempt {
     pub reason: String,
     /// What the node said, if it answered.
     pub detail: Option<Box<ErrorDetail>>,
+}
+
+impl Attempt {
+    /// Whether a node runs at the address: it refused the request, or took it and did not answer in time.
+    #[must_use]
+    pub fn has_found_node(&self) -> bool {
+        self.detail.is_some() || self.reason.starts_with(SILENCE)
+    }
 }
 
 /// Why a request has no answer.
@@ -169,7 +179,7 @@ pub(crate) fn is_elsewhere(detail: &ErrorDetail) -> bool {
 }
 
 /// Reasons after which a write may be on some owners, and may be sent again with its request id.
-fn is_unfinished(detail: &ErrorDetail) -> bool {
+pub(crate) fn is_unfinished(detail: &ErrorDetail) -> bool {
     matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "UNDER_WAY")
 }
 

@@ -3,10 +3,11 @@
 use crate::client::{Client, Retry};
 use crate::connect::{innermost, kv_client};
 use crate::credentials::Channel;
-use crate::error::{Attempt, Change, Error};
+use crate::error::{Attempt, Change, Error, is_unfinished};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::{Response, Status, Streaming};
@@ -22,17 +23,18 @@ impl Client {
         Pages { client: self.clone(), request, ended: false }
     }
 
-    /// Reads a keyspace, or a segment of it.
+    /// Reads a keyspace, or a segment of it. A deadline in the request's options is for each part.
     #[must_use]
     pub fn scan(&self, request: ScanRequest) -> Scan {
-        Scan { stream: Resuming::new(self), request, ended: false }
+        let deadline_ms = request.options.as_ref().and_then(|options| options.deadline_ms);
+        Scan { stream: Resuming::new(self, deadline_ms.map(Duration::from_millis)), request, ended: false }
     }
 
     /// Follows changes. The watch begins with the first call of [`Watch::next`], and sees every write that begins
     /// after a message with `live`.
     #[must_use]
     pub fn watch(&self, request: WatchRequest) -> Watch {
-        Watch { stream: Resuming::new(self), request }
+        Watch { stream: Resuming::new(self, None), request }
     }
 }
 
@@ -71,7 +73,8 @@ impl Scan {
     /// The next part; `None`: everything was read, or as much as was asked for.
     ///
     /// # Errors
-    /// When a node refuses the scan, or no node can continue it for a minute. [`Self::token`] says where it was.
+    /// When a node refuses the scan, or no node can continue it within its deadline, or else for a minute.
+    /// [`Self::token`] says where it was.
     pub async fn next(&mut self) -> Result<Option<ScanResponse>, Error> {
         if self.ended {
             return Ok(None);
@@ -121,11 +124,13 @@ struct Resuming<T> {
     /// The stream, and the address of its node.
     open: Option<(Streaming<T>, String)>,
     has_begun: bool,
+    /// The time that the request gives a node for each message.
+    deadline: Option<Duration>,
 }
 
 impl<T> Resuming<T> {
-    fn new(client: &Client) -> Self {
-        Self { client: client.clone(), open: None, has_begun: false }
+    fn new(client: &Client, deadline: Option<Duration>) -> Self {
+        Self { client: client.clone(), open: None, has_begun: false, deadline }
     }
 
     async fn next<R: Clone, F>(&mut self, request: &R, call: impl Fn(KvClient<Channel>, R) -> F) -> Result<T, Error>
@@ -140,7 +145,8 @@ impl<T> Resuming<T> {
             };
             let Err(error) = &received else { return received };
             self.open = None;
-            let has_time = failing_since.get_or_insert_with(Instant::now).elapsed() < PATIENCE;
+            let failing = failing_since.get_or_insert_with(Instant::now).elapsed();
+            let has_time = failing < self.deadline.unwrap_or(PATIENCE) && !self.has_missed_deadline(error);
             let waits = error.is_rate_limited() || self.has_begun && has_time && error.is_transient();
             if !waits {
                 return received;
@@ -149,28 +155,45 @@ impl<T> Resuming<T> {
         }
     }
 
+    fn has_missed_deadline(&self, error: &Error) -> bool {
+        self.deadline.is_some() && is_quorum_missed(error)
+    }
+
     /// Opens the stream at the first node that sends a message: a node that is cut off accepts it, and then fails.
     async fn begin<F>(&mut self, call: impl Fn(KvClient<Channel>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
     {
+        let missed_quorum = OnceLock::new();
+        let (asks_next, missed) = (self.deadline.is_none(), &missed_quorum);
         let attempt = |address: &str, channel| {
             let (opening, address) = (call(kv_client(channel)), address.to_owned());
             async move {
                 let mut stream = opening.await?.into_inner();
                 match receive(&mut stream).await {
                     Ok(first) => Ok(Response::new((first, (stream, address)))),
-                    Err(status) if Error::from(status.clone()).is_transient() => {
-                        Err(Status::unavailable(status.message()))
+                    Err(status) if asks_next && is_quorum_missed(&status.clone().into()) => {
+                        Err(Status::unavailable(missed.get_or_init(|| status).message()))
+                    }
+                    Err(status) if mks_proto::detail_of(&status).is_none() => {
+                        Err(Status::unavailable(innermost(&status)))
                     }
                     Err(status) => Err(status),
                 }
             }
         };
-        let (first, open) = self.client.ask(Retry::Read, (Change::Data, None), &[], attempt).await?;
+        let asked = self.client.ask(Retry::Read, (Change::Data, None), &[], attempt).await;
+        let (first, open) = match (asked, missed_quorum.into_inner()) {
+            (Err(Error::Unreachable(_)), Some(status)) => return Err(status.into()),
+            (asked, _) => asked?,
+        };
         (self.open, self.has_begun) = (Some(open), true);
         Ok(first)
     }
+}
+
+fn is_quorum_missed(error: &Error) -> bool {
+    matches!(error, Error::Refused(detail) if is_unfinished(detail))
 }
 
 async fn receive<T>(stream: &mut Streaming<T>) -> Result<T, Status> {

@@ -9,7 +9,7 @@ use crate::handle::Handle;
 use crate::net::{Held, Unread};
 use crate::pace::Pace;
 use crate::security::Action;
-use crate::stream::{Parts, Reader, call_patiently, deliver, read_into};
+use crate::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use futures_util::stream::try_unfold;
 use mks_logic::event::{Answer, Operation, Request};
@@ -26,8 +26,8 @@ const STEP_BYTES: usize = 512 << 10;
 const STEP_TIME: Duration = Duration::from_millis(200);
 /// A page that would make a step larger begins the next one: gRPC clients refuse messages above 4 MiB.
 const STEP_BYTES_MAX: usize = 2 << 20;
-/// How long a page is tried again.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a page is tried again if the client has set no deadline.
+const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(30));
 
 /// What a client wants to read.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Step {
     /// Partitions that are left.
     pub partitions_left: u32,
     /// The memory of `found`.
-    pub(crate) room: Option<Held>,
+    pub(crate) _room: Option<Held>,
 }
 
 /// Starts a scan. It reads until the client has all keys, goes away, or loses its right.
@@ -96,7 +96,7 @@ impl Scan {
         let mut room = self.unread.reserve_page().await;
         let step = read_into(&mut room, self.read()).await?;
         room.resize(step.found.iter().map(Listed::bytes).sum());
-        Ok(Step { room: Some(room), ..step })
+        Ok(Step { _room: Some(room), ..step })
     }
 
     /// The next keys.
@@ -105,7 +105,7 @@ impl Scan {
     /// Why a page can't be read, after some tries. The scan is over.
     async fn read(&mut self) -> Result<Step, Fault> {
         let begun = Instant::now();
-        let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0, room: None };
+        let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0, _room: None };
         let (mut bytes, seals) = (0, self.handle.seals(&self.walk.request));
         loop {
             let answer = self.page(STEP_KEYS - step.found.len()).await?;
@@ -145,6 +145,7 @@ impl Scan {
         if let Operation::List(listing) = &mut self.walk.request.operation {
             listing.limit = self.walk.limit.min(room as u64).max(1) as u32;
         }
-        call_patiently(&self.handle, &self.walk.request, PATIENCE).await
+        let deadline = self.walk.request.deadline_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
+        call_patiently(&self.handle, &self.walk.request, deadline.map_or(PATIENCE, Patience::Until)).await
     }
 }

@@ -46,11 +46,24 @@ pub(crate) async fn read_into<T>(room: &mut Held, read: impl Future<Output = T>)
     read.await
 }
 
-/// Sends a read again while owners are busy, down or moving, for up to `patience` after its first failure.
-pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Duration) -> Result<Answer, Fault> {
-    let mut failing_since = None;
+/// How long a read is sent again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Patience {
+    /// For this time after its first failure.
+    AfterFailure(Duration),
+    /// Until the deadline of the client.
+    Until(Instant),
+}
+
+/// Sends a read again while owners are busy, down or moving.
+pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Patience) -> Result<Answer, Fault> {
+    let mut gives_up_at = None;
     loop {
-        let fault = match handle.call(request.clone()).await {
+        let mut request = request.clone();
+        if let Patience::Until(deadline) = patience {
+            request.deadline_ms = Some((deadline.saturating_duration_since(Instant::now()).as_millis() as u64).max(1));
+        }
+        let fault = match handle.call(request).await {
             Ok(answer) => return Ok(answer),
             Err(OpError::UnknownKeyspace(id)) if handle.state.load().is_dropped(id) => {
                 let message = "the keyspace was dropped while it was read; no further keys follow";
@@ -61,7 +74,11 @@ pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience:
             Err(error) => Fault::from(error),
         };
         let passes = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);
-        if !passes || failing_since.get_or_insert_with(Instant::now).elapsed() >= patience {
+        let gives_up_at = *gives_up_at.get_or_insert_with(|| match patience {
+            Patience::AfterFailure(time) => Instant::now() + time,
+            Patience::Until(deadline) => deadline,
+        });
+        if !passes || Instant::now() + AGAIN >= gives_up_at {
             return Err(fault);
         }
         sleep(AGAIN).await;

@@ -8,7 +8,7 @@ use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::{Held, Unread};
 use crate::security::Action;
-use crate::stream::{Parts, Reader, call_patiently, deliver, read_into};
+use crate::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -28,7 +28,7 @@ const READS_MAX: usize = 8;
 /// The deadline of a poll. An owner without changes answers after half of it.
 const POLL_MS: u64 = 10_000;
 /// How long a poll is tried again. Then the watch ends, so that its client tries another node.
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(10));
 /// A token grows with the number of partitions, so a watch of several sends one only this often.
 const TOKEN_PERIOD: Duration = Duration::from_secs(1);
 /// It also sends one when no change has followed the last for this time.

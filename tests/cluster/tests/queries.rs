@@ -133,3 +133,14 @@ fn an_import_keeps_the_last_line_of_a_key_and_names_the_lines_that_it_leaves_out
         assert_eq!(mks_at(&cluster.addresses(), &["get", &format!("key {number}")]).text(), (580 + number).to_string());
     }
 }
+
+#[test]
+fn a_scan_without_a_quorum_fails_like_a_get() {
+    let mut cluster = Cluster::of(2);
+    cluster.node_mut(2).kill();
+    for command in [&["get", "k"][..], &["list"], &["export", "-"]] {
+        let output = mks_at(&cluster.addresses(), &[command, &["--r", "2", "--deadline", "300ms"]].concat());
+        assert_eq!(output.status, 4, "{output:?}");
+        assert!(!output.stderr.contains("Start a node"), "{output:?}");
+    }
+}
