@@ -223,7 +223,7 @@ pub(super) struct ReadArgs {
     node_confirms: Option<u32>,
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
-    deadline: Option<Duration>,
+    pub(super) deadline: Option<Duration>,
 }
 
 impl ReadArgs {

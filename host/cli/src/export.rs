@@ -6,6 +6,7 @@
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
+use crate::turn::in_turn;
 use crate::{export_csv, state_file, units};
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
@@ -193,7 +194,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
         let (keyspace, options) = (args.keyspace.clone(), Some(args.read.options()));
         let request =
             ScanRequest { keyspace, segment: segment as u32, segments: count, next, options, ..ScanRequest::default() };
-        parts.push(part(segment, client.scan(request)));
+        parts.push(part(segment, client.scan(request), args.read.deadline));
     }
     let mut saved_at = Instant::now();
     while let Some((segment, scan, answer)) = parts.next().await {
@@ -212,7 +213,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
         bar.set_length(total);
         bar.set_position(total.saturating_sub(open));
         if !done {
-            parts.push(part(segment, scan));
+            parts.push(part(segment, scan, args.read.deadline));
         }
         if saved_at.elapsed() >= SAVE_EVERY {
             target.save(args)?;
@@ -231,7 +232,7 @@ fn ensure_all_read(saved: &Saved) -> anyhow::Result<()> {
 
 type Part = (usize, Scan, Result<Option<mks_proto::v1::ScanResponse>, mks_client::Error>);
 
-async fn part(segment: usize, mut scan: Scan) -> Part {
-    let answer = scan.next().await;
+async fn part(segment: usize, mut scan: Scan, deadline: Option<Duration>) -> Part {
+    let answer = in_turn(deadline, async || scan.next().await).await;
     (segment, scan, answer)
 }

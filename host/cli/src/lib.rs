@@ -10,6 +10,7 @@ mod json_lines;
 mod state_file;
 mod credentials;
 mod sent_ids;
+mod turn;
 
 mod access;
 

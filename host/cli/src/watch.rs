@@ -4,6 +4,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::state_file;
 use crate::terminal::readable;
+use crate::turn::in_turn;
 use clap::Args;
 use mks::items::{Detail, watch_json};
 use mks_client::{Client, Siblings};
@@ -71,7 +72,7 @@ pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
     // Changes that no saved token covers would be printed again by the next run.
     let mut is_unsaved = false;
     while is_unsaved || args.limit.is_none_or(|limit| printed < limit) {
-        let message = watch.next().await?;
+        let message = in_turn(None, async || watch.next().await).await?;
         if message.reset && std::mem::take(&mut warns) && !output.is_json() {
             output.remark("the watch was away too long to know all deletes; keys that exist are printed again");
         }

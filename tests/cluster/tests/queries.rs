@@ -144,3 +144,11 @@ fn a_scan_without_a_quorum_fails_like_a_get() {
         assert!(!output.stderr.contains("Start a node"), "{output:?}");
     }
 }
+
+#[tokio::test]
+async fn the_segments_of_an_export_wait_for_the_one_place_of_a_node() {
+    let cluster = Cluster::configured(1, "[limits]\nscans_max = 1");
+    fill(&client(&cluster), 300, "v").await;
+    let output = mks_at(&cluster.addresses(), &["export", "-"]);
+    assert_eq!((output.status, output.text().lines().filter(|line| line.contains("\"key\"")).count()), (0, 300));
+}
