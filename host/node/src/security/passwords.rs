@@ -13,8 +13,9 @@ use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
 const CHARACTERS_MIN: usize = 8;
 const BYTES_MAX: usize = 1_024;
 const HASHING_MAX: usize = 2;
-const WAITING_MAX: usize = 64;
-/// After this number of failures, an address gets one try a second for that user. No account is ever locked.
+/// All workers of a large deployment may log in at once. Those with one password need only one hash.
+const WAITING_MAX: usize = 4_096;
+/// After this number of wrong guesses, an address gets one try a second for that user. No account is ever locked.
 const FAILURES_FREE: u32 = 10;
 const THROTTLE_MS: u64 = 1_000;
 /// Failures count until there was none for this time.
@@ -39,6 +40,8 @@ pub(super) struct Passwords {
     failures: Mutex<Recent<Guesser, u32>>,
     /// Digests of a stored hash together with its password.
     remembered: Mutex<Recent<[u8; 32], ()>>,
+    /// Such digests of wrong passwords. A client that repeats one makes no new guess.
+    wrong: Mutex<Recent<(Guesser, [u8; 32]), ()>>,
     digest_key: [u8; 32],
 }
 
@@ -49,6 +52,7 @@ impl Passwords {
             waiting: Semaphore::new(WAITING_MAX),
             failures: Mutex::default(),
             remembered: Mutex::default(),
+            wrong: Mutex::default(),
             digest_key: random(),
         }
     }
@@ -60,7 +64,14 @@ impl Passwords {
             return Err(Denial::Password);
         }
         let (source, pair) = ((self.digest(user, ""), from), self.digest(stored.unwrap_or_default(), password));
-        let is_remembered = || self.check_throttle(&source, now_ms).map(|()| self.remembers(&pair, now_ms));
+        // The throttle comes first, or a guesser could test passwords against those in memory at any rate.
+        let is_remembered = || {
+            self.check_throttle(&source, now_ms)?;
+            if is_recent(&self.wrong, (source, pair), now_ms) {
+                return Err(Denial::Password);
+            }
+            Ok(is_recent(&self.remembered, pair, now_ms))
+        };
         if is_remembered()? {
             return Ok(());
         }
@@ -74,6 +85,7 @@ impl Passwords {
         let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
         let (is_right, _turn) = compute(turn, move || matches(&password, stored.as_deref())).await?;
         if !is_right {
+            lock(&self.wrong).touch((source, pair), now_ms);
             return Err(Denial::Password);
         }
         *lock(&self.failures).touch(source, now_ms) = 0;
@@ -90,16 +102,6 @@ impl Passwords {
         }
     }
 
-    /// A password stays remembered while it is in use, so a busy client never waits for a hash again.
-    fn remembers(&self, pair: &[u8; 32], now_ms: u64) -> bool {
-        let mut remembered = lock(&self.remembered);
-        let is_known = remembered.get(pair).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
-        if is_known {
-            remembered.touch(*pair, now_ms);
-        }
-        is_known
-    }
-
     fn count_failure(&self, source: Guesser, now_ms: u64) {
         let mut failures = lock(&self.failures);
         let before = failures.get(&source).filter(|failed| failed.is_within(FAILURES_KEPT_MS, now_ms));
@@ -114,6 +116,16 @@ impl Passwords {
         let _waiting = self.waiting.try_acquire().map_err(|_| Denial::Busy)?;
         Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| Denial::Busy)
     }
+}
+
+/// A password stays remembered while it is in use, so a busy client never waits for a hash again.
+fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
+    let mut passwords = lock(passwords);
+    let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
+    if is_known {
+        passwords.touch(key, now_ms);
+    }
+    is_known
 }
 
 /// The thread holds the turn, so a client that cancels its call frees none.
@@ -158,16 +170,29 @@ mod tests {
     async fn guessing_is_throttled_for_one_address_and_locks_no_account() {
         let (passwords, stored) = (Passwords::new(), hash("the right one").unwrap());
         assert!(stored.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{stored}");
+        let guesses: Vec<_> = (0..FAILURES_FREE).map(|number| format!("guess {number}")).collect();
         let attempt = |password, host, now_ms| Attempt { user: "ada", password, from: [10, 0, 0, host].into(), now_ms };
         let verify = async |attempt| passwords.verify(attempt, Some(&stored)).await;
-        for _ in 0..FAILURES_FREE {
-            assert_eq!(verify(attempt("a guess", 1, 0)).await, Err(Denial::Password));
+        for guess in &guesses {
+            assert_eq!(verify(attempt(guess, 1, 0)).await, Err(Denial::Password));
         }
-        let workers = futures_util::future::join_all((0..50).map(|_| verify(attempt("the right one", 2, 0))));
-        assert_eq!(workers.await, [Ok(()); 50], "many workers of one machine log in at once");
+        let workers = futures_util::future::join_all((0..500).map(|_| verify(attempt("the right one", 2, 0))));
+        assert_eq!(workers.await, [Ok(()); 500], "many workers of one machine log in at once");
         assert_eq!(verify(attempt("the right one", 1, 999)).await, Err(Denial::Throttled));
         assert_eq!(verify(attempt("the right one", 1, 1_000)).await, Ok(()));
         let removed = passwords.verify(attempt("the right one", 2, 1_000), None).await;
         assert_eq!(removed, Err(Denial::Password), "a remembered password ends with its hash");
+    }
+
+    #[tokio::test]
+    async fn a_client_that_repeats_an_old_password_does_not_throttle_its_neighbours() {
+        let (passwords, stored) = (Passwords::new(), hash("the new one").unwrap());
+        let attempt = |password, now_ms| Attempt { user: "ada", password, from: [10, 0, 0, 1].into(), now_ms };
+        for now_ms in (0..20_000).step_by(200) {
+            assert_eq!(passwords.verify(attempt("the old one", now_ms), Some(&stored)).await, Err(Denial::Password));
+            assert_eq!(passwords.verify(attempt("the new one", now_ms), Some(&stored)).await, Ok(()));
+        }
+        let changed_back = hash("the old one").unwrap();
+        assert_eq!(passwords.verify(attempt("the old one", 20_000), Some(&changed_back)).await, Ok(()));
     }
 }
