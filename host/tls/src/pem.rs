@@ -60,8 +60,8 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
         Error::file(path, "has no private key. It must be in PEM form and not encrypted: -----BEGIN PRIVATE KEY-----")
     })?;
     let mode = path.metadata().map_or(0, |found| found.permissions().mode() & 0o777);
-    // The group may read: Kubernetes mounts secrets that way.
-    if mode & 0o037 != 0 {
+    // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
+    if mode & 0o007 != 0 {
         let problem =
             format!("is a key that other users can read (mode {mode:03o}); run: chmod 600 {}", path.display());
         return Err(Error::file(path, problem));

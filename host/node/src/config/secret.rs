@@ -111,13 +111,13 @@ impl TryFrom<String> for ClusterKey {
 /// Reads a key file: 64 hex digits or base64, white space around it.
 ///
 /// # Errors
-/// Also when others than its owner may read or write the file; its group counts as others.
+/// Also when users other than its owner and its group have access to the file.
 pub fn read_key(path: &Path) -> Result<[u8; 32], KeyError> {
     let io = |error| KeyError::Io { path: path.to_owned(), error };
     let file = std::fs::File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o777;
-    // Group read is how Kubernetes mounts a secret for a process that is not root; writing is never needed.
-    if mode & 0o037 != 0 {
+    // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
+    if mode & 0o007 != 0 {
         return Err(KeyError::Open { path: path.to_owned(), mode });
     }
     let mut text = String::new();
@@ -218,12 +218,12 @@ mod tests {
 
     #[test]
     fn a_key_file_that_others_can_read_is_refused_with_the_command_that_helps() {
-        for mode in [0o644, 0o604, 0o620, 0o660, 0o601] {
+        for mode in [0o644, 0o604, 0o602, 0o601] {
             let (_dir, path) = file(HEX, mode);
             let error = ClusterKey::read(&path).unwrap_err().to_string();
             assert!(error.contains(&format!("mode {mode:03o}")) && error.contains("chmod 600"), "{error}");
         }
-        for mode in [0o600, 0o400, 0o440] {
+        for mode in [0o600, 0o400, 0o440, 0o660] {
             let (_dir, path) = file(HEX, mode);
             ClusterKey::read(&path).unwrap();
         }
