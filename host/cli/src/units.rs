@@ -54,25 +54,10 @@ pub(super) fn keys(count: u64) -> String {
 /// # Errors
 /// For other texts, and for sizes that no value may have.
 pub(super) fn size(text: &str) -> Result<usize, String> {
-    match byte_count(text)? {
+    match mks::size::parse(text)? {
         bytes @ ..=VALUE_BYTES_MAX => Ok(bytes as usize),
         _ => Err(format!("{text} is too large: a value has at most {} MiB", VALUE_BYTES_MAX >> 20)),
     }
-}
-
-/// Any number of bytes, in the units of [`size`].
-pub(super) fn byte_count(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size; write it like 2000, 64KB or 1MB");
-    let trimmed = text.trim();
-    let (number, unit) = trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len()));
-    let shift = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return Err(wrong()),
-    };
-    Ok(number.parse::<u64>().map_err(|_| wrong())?.saturating_mul(1 << shift))
 }
 
 /// The lifetime of a token or a certificate: a duration of at most 100 years.

@@ -4,6 +4,7 @@
 
 pub mod clock;
 mod priority;
+pub mod size;
 pub mod memory;
 pub mod cursor;
 pub mod items;

@@ -17,6 +17,7 @@ pub use secret::{ClusterKey, KeyError, read_key};
 pub use source::{ConfigError, Flag, Problem, RENAMED, Sources};
 
 use crate::security::settings::{Audit, Policy, Tls};
+use crate::size;
 use mks_logic::cluster::Addresses;
 use mks_logic::id::NodeId;
 use mks_logic::limits::Limits;
@@ -77,7 +78,8 @@ pub struct Node {
     /// Threads that serve requests. One is fastest where several nodes share few cores (docs/design/architecture.md,
     /// Threads).
     pub workers: usize,
-    /// Limit of the resident memory of the process, bytes. Zero: none. See [`crate::memory`].
+    /// Limit of the resident memory of the process, bytes. Zero: that of its container. See [`crate::memory`].
+    #[serde(deserialize_with = "size::setting")]
     pub memory_bytes_max: u64,
     /// How long the node serves on after SIGTERM while it is no longer ready, milliseconds.
     pub drain_ms: u64,
@@ -229,8 +231,10 @@ pub struct Storage {
     /// Names a second engine that takes the same batches, and is compared: how to try one. Nobody reads from it.
     pub shadow: Option<Link>,
     /// What the engine may use for its block cache and write buffers together, bytes. The adapter divides it.
+    #[serde(deserialize_with = "size::setting")]
     pub memory_bytes: u64,
     /// Free space that must stay on the disk, bytes. Below it writes are refused, reads go on. fjall may keep more.
+    #[serde(deserialize_with = "size::setting")]
     pub reserve_bytes: u64,
     /// Handed to the last adapter of the chain as they are; which ones exist is its business.
     pub options: BTreeMap<String, String>,
@@ -303,11 +307,15 @@ pub struct Traces {
 #[derive(Deserialize)]
 #[serde(remote = "Limits", default = "Limits::default", deny_unknown_fields)]
 struct LimitFields {
+    #[serde(deserialize_with = "size::setting")]
     key_bytes_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     value_bytes_max: usize,
     batch_items_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     batch_bytes_max: usize,
     operations_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     operations_bytes_max: usize,
     deadline_default_ms: u64,
     deadline_max_ms: u64,
@@ -322,23 +330,31 @@ struct LimitFields {
     sync_period_ms: u64,
     sync_sessions_max: usize,
     sync_served_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     sync_bytes_per_second: u64,
+    #[serde(deserialize_with = "size::setting")]
     sync_message_bytes_max: usize,
     sync_steps_max: u32,
     sync_answer_ms: u64,
     sync_quiet_ms: u64,
     scrub_period_ms: u64,
+    #[serde(deserialize_with = "size::setting")]
     scrub_bytes_per_second: u64,
     #[serde(rename = "late_replies_max", alias = "lingering_max")]
     lingering_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     lingering_bytes_max: usize,
     repair_after_ms: u64,
     repairs_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     repairs_bytes_max: usize,
     hint_after_ms: u64,
+    #[serde(deserialize_with = "size::setting")]
     hint_bytes_per_owner_max: u64,
+    #[serde(deserialize_with = "size::setting")]
     hint_bytes_max: u64,
     hint_window_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     hint_window_bytes_max: usize,
     hint_retry_ms: u64,
     needs_sync_max: usize,
@@ -346,8 +362,10 @@ struct LimitFields {
     move_keep_ms: u64,
     plugin_pause_ms: u64,
     scans_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     scan_bytes_per_second: u64,
     watched_partitions_max: usize,
+    #[serde(deserialize_with = "size::setting")]
     change_log_bytes_max: usize,
     #[serde(skip)]
     page_records_max: u32,

@@ -203,6 +203,19 @@ fn a_memory_limit_lowers_the_engine_and_one_that_is_too_small_is_refused() {
 }
 
 #[test]
+fn each_setting_in_bytes_takes_a_unit() {
+    let mut section = "";
+    for line in EXAMPLE.lines() {
+        section = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(section);
+        let Some((name, _)) = line.split_once(" = ").filter(|(name, _)| name.contains("bytes")) else { continue };
+        let read = |value: &str| toml::from_str::<Config>(&format!("[{section}]\n{name} = {value}"));
+        assert_eq!(read("\"512MiB\""), read("536870912"), "{name}");
+    }
+    let config = load(MINIMUM, &[("MKS_NODE__MEMORY_BYTES_MAX", "512Mi")], &[]).unwrap();
+    assert_eq!(config.node.memory_bytes_max, 512 << 20);
+}
+
+#[test]
 fn a_file_that_is_not_there_is_named() {
     let sources = Sources { file: Some("/nowhere/mks.toml".into()), ..Sources::default() };
     let error = Config::load(&sources).unwrap_err().to_string();
