@@ -160,7 +160,7 @@ pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
         ConfigCommand::Example => output.raw(EXAMPLE.as_bytes()),
         ConfigCommand::Check(args) => {
             let sources = args.sources();
-            let config = Config::check(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
+            let config = Config::check(&sources).map_err(|error| Failure::Usage(error.to_string()))?.fitted();
             // A start would end with an adapter that does not load.
             let (_home, sandbox) = plugin::sandbox()?;
             adapters::choose(&config, &sandbox).map_err(|error| Failure::Usage(format!("{error:#}")))?;

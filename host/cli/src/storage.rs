@@ -170,7 +170,7 @@ impl Place {
         flags.extend(chain.map(|chain| flag(name, "storage.adapter", chain)));
         let environment = std::env::vars_os().filter_map(|(n, v)| Some((n.into_string().ok()?, v.into_string().ok()?)));
         let sources = Sources { file: self.config.clone(), environment: environment.collect(), flags };
-        Config::load(&sources).map_err(|error| Failure::Usage(error.to_string()))
+        Config::load(&sources).map(Config::fitted).map_err(|error| Failure::Usage(error.to_string()))
     }
 }
 

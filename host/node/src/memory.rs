@@ -1,18 +1,16 @@
-//! How a node divides its memory: `node.memory_bytes_max`.
+//! How a node divides its memory: `node.memory_bytes_max`, or the limit of its container.
 //!
 //! The limit sizes the engine and the queues that grow with the load. The cache of outlines gets what they leave.
 //! It shrinks when the process nears the limit.
 
 mod machine;
 
-pub use machine::machine_bytes;
+pub use machine::{LIMIT_BYTES_MIN, Machine};
 
 use mks_logic::limits::Limits;
 
 const MIB: u64 = 1 << 20;
 
-/// The smallest limit, bytes.
-pub const LIMIT_BYTES_MIN: u64 = 256 * MIB;
 /// What an idle node needs with its code, threads and digests, bytes.
 const BASE_BYTES: u64 = 96 * MIB;
 /// Without a limit, outlines get this part of the machine's memory, and at least this minimum.

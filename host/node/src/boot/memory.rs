@@ -1,6 +1,5 @@
 //! Applies the memory budget at the start, and keeps the cache of outlines within it.
 
-use crate::config::Config;
 use crate::disk::SharedOutlines;
 use crate::memory::Budget;
 use crate::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
@@ -12,19 +11,15 @@ use tokio::task::{JoinSet, spawn_blocking};
 /// The allocator returns freed memory after a second. A shorter period would evict twice for the same excess.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The settings that the node runs with.
-pub(super) fn fitted(mut config: Config, budget: &Budget) -> Config {
+pub(super) fn log(budget: &Budget) {
     if let Some(limit) = budget.limit {
         tracing::info!(
             limit_mib = limit >> 20,
             engine_mib = budget.engine >> 20,
             operations_mib = budget.limits.operations_bytes_max >> 20,
-            "caches and queues are sized for node.memory_bytes_max"
+            "caches and queues are sized for node.memory_bytes_max, or for the limit of the control group"
         );
     }
-    config.storage.memory_bytes = budget.engine;
-    config.limits = budget.limits.clone();
-    config
 }
 
 /// Creates the cache of outlines, with its metrics. Under a limit, a task resizes it.

@@ -88,8 +88,8 @@ pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     let reloads = (config.clone(), reload);
     tasks.spawn(other_signals.serve(reloads, Arc::clone(&security), Arc::clone(lifecycle), supervisor.clone()));
     tasks.spawn(Arc::clone(&security).watch_files());
-    let config = memory::fitted(config, &basics.budget);
-    let ended = start(config, basics, supervisor, stop, &mut tasks).await;
+    memory::log(&basics.budget);
+    let ended = start(config.fitted(), basics, supervisor, stop, &mut tasks).await;
     tasks.shutdown().await;
     security.close().await;
     if let Some(tracer) = tracer {

@@ -2,7 +2,7 @@
 
 use super::Config;
 use super::check::Complaint;
-use crate::memory::{Budget, LIMIT_BYTES_MIN, machine_bytes};
+use crate::memory::{Budget, LIMIT_BYTES_MIN, Machine};
 
 /// A batch is in memory several times on its way through a node, beside all else.
 const BATCHES_IN_LIMIT: u64 = 16;
@@ -11,11 +11,20 @@ impl Config {
     /// The memory of each part of a node with these settings, on this machine.
     #[must_use]
     pub fn memory_budget(&self) -> Budget {
-        let unlimited = Budget::unlimited(self.storage.memory_bytes, &self.limits, machine_bytes());
-        match self.node.memory_bytes_max {
-            0 => unlimited,
-            limit => unlimited.within(limit, 1 + u64::from(self.storage.shadow.is_some())),
+        let machine = Machine::here();
+        let unlimited = Budget::unlimited(self.storage.memory_bytes, &self.limits, machine.physical_bytes);
+        match machine.limit(self.node.memory_bytes_max) {
+            None => unlimited,
+            Some(limit) => unlimited.within(limit, 1 + u64::from(self.storage.shadow.is_some())),
         }
+    }
+
+    /// The settings that a node runs with on this machine: the engine and the queues are lowered to its budget.
+    #[must_use]
+    pub fn fitted(mut self) -> Self {
+        let Budget { engine, limits, .. } = self.memory_budget();
+        (self.storage.memory_bytes, self.limits) = (engine, limits);
+        self
     }
 
     pub(super) fn check_memory(&self, out: &mut Vec<Complaint>) {
@@ -23,7 +32,7 @@ impl Config {
         let reason = match limit {
             0 => return,
             1..LIMIT_BYTES_MIN => {
-                format!("is {limit} bytes, the least is {LIMIT_BYTES_MIN} (256 MiB); 0 sets no limit")
+                format!("is {limit} bytes, the least is {LIMIT_BYTES_MIN} (256 MiB); 0 leaves it to the container")
             }
             _ if limit / BATCHES_IN_LIMIT < batch => format!(
                 "is {limit}, less than {BATCHES_IN_LIMIT} times limits.batch_bytes_max ({batch}); raise the first or \

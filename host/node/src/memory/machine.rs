@@ -3,14 +3,39 @@
 use std::fs;
 use std::path::Path;
 
-/// Physical memory, or the limit of this process's control group (cgroup) if that is lower. Zero: it is unknown.
-#[must_use]
-pub fn machine_bytes() -> u64 {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    physical_bytes().min(group_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX))
+/// The smallest limit, bytes.
+pub const LIMIT_BYTES_MIN: u64 = 256 << 20;
+
+/// The memory that a process may use, bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Machine {
+    /// Zero: it is unknown.
+    pub physical_bytes: u64,
+    /// The limit of its control group (cgroup), if that is lower.
+    pub container_bytes: Option<u64>,
 }
 
-/// The systemd unit hides `/proc/meminfo`.
+impl Machine {
+    /// What holds for this process.
+    #[must_use]
+    pub fn here() -> Self {
+        let (physical_bytes, groups) = (physical_bytes(), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+        let limit = group_limit(Path::new("/sys/fs/cgroup"), &groups);
+        Self { physical_bytes, container_bytes: limit.filter(|limit| *limit < physical_bytes) }
+    }
+
+    /// The limit of a node with this `node.memory_bytes_max`. The page cache counts against a container too, so the
+    /// node leaves it a fifth.
+    #[must_use]
+    pub fn limit(self, setting: u64) -> Option<u64> {
+        let limit = match (setting, self.container_bytes) {
+            (0, container) => container? / 5 * 4,
+            (setting, container) => setting.min(container.unwrap_or(u64::MAX)),
+        };
+        Some(limit.max(LIMIT_BYTES_MIN))
+    }
+}
+
 #[expect(unsafe_code, reason = "the standard library does not have this call")]
 fn physical_bytes() -> u64 {
     // SAFETY: it takes a number and returns one.
@@ -50,6 +75,18 @@ mod tests {
         assert_eq!(group_limit(root.path(), "0::/\n"), None);
         // A container sees its own group as the root, under the name that it has on the host.
         assert_eq!(group_limit(root.path(), "3:cpu:/a\n2:memory:/docker/1f\n"), Some(500));
-        assert!(machine_bytes() > 64 << 20);
+        assert!(Machine::here().physical_bytes > 64 << 20);
+    }
+
+    #[test]
+    fn a_container_sets_the_limit_and_caps_the_setting() {
+        const MIB: u64 = 1 << 20;
+        let limit = |container: Option<u64>, setting: u64| {
+            let machine = Machine { physical_bytes: u64::MAX, container_bytes: container.map(|mib| mib * MIB) };
+            machine.limit(setting * MIB).map(|bytes| bytes / MIB)
+        };
+        assert_eq!([limit(None, 0), limit(None, 300)], [None, Some(300)]);
+        assert_eq!([0, 900, 2_000].map(|setting| limit(Some(1_000), setting)), [Some(800), Some(900), Some(1_000)]);
+        assert_eq!(limit(Some(128), 0), Some(256));
     }
 }

@@ -8,8 +8,9 @@ pub(super) fn warning(handle: &Handle) -> Option<Warning> {
     let (limit, resident) = (handle.site.memory_bytes_max?, resident_bytes());
     (resident > limit).then(|| {
         let text = format!(
-            "this node uses {} MiB of memory, more than node.memory_bytes_max ({} MiB). Plugins, many keyspaces or \
-             many connections can cause that. Raise the limit, or lower storage.memory_bytes",
+            "this node uses {} MiB of memory, more than its limit of {} MiB. Plugins, many keyspaces or many \
+             connections can cause that. Raise node.memory_bytes_max or the limit of its container, or lower \
+             storage.memory_bytes",
             resident >> 20,
             limit >> 20
         );
