@@ -52,6 +52,7 @@ codes! {
     Insecure = "INSECURE", Act, Node;
     CertificateExpires = "CERTIFICATE_EXPIRES", Act, Node;
     CertificateInvalid = "CERTIFICATE_INVALID", Critical, Node;
+    CaTooWide = "CA_TOO_WIDE", Act, Node;
     FileNotLoaded = "FILE_NOT_LOADED", Act, Node;
     PlainConnections = "PLAIN_CONNECTIONS", Act, Node;
     AuditLinesLost = "AUDIT_LINES_LOST", Act, Node;

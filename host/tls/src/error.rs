@@ -7,6 +7,9 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// What the cryptography library can sign and verify.
+pub(crate) const KEY_KINDS: &str = "Use ECDSA with P-256 or P-384 (not P-521), Ed25519, or RSA with 2048 to 4096 bits";
+
 /// Why certificates can't be loaded or issued.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -67,6 +70,11 @@ pub(crate) fn problem(error: &rustls::Error) -> String {
         CertificateError::NotValidForNameContext { expected, .. } => format!(
             "is not valid for the host {}. Use a host that `mks cert show` lists, or issue one with `mks cert node`",
             expected.to_str()
+        ),
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => format!(
+            "has a kind of signature that is not supported, or its CA has such a key. {KEY_KINDS}; sign with SHA-256 \
+             or SHA-384, and with RSA-PSS use a salt as long as the hash"
         ),
         error => format!("is not accepted: {error}"),
     }

@@ -38,6 +38,8 @@ pub struct NodeTls {
     pub certificate: Certificate,
     /// When the first of the CAs expires, Unix seconds.
     pub ca_not_after_s: u64,
+    /// A trusted CA that has signed an intermediate CA of this cluster, and may have signed those of others.
+    pub shared_ca: Option<String>,
     client: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
     peer: Arc<ServerConfig>,
@@ -61,6 +63,7 @@ impl NodeTls {
             );
             return Err(Error::file(&identity.cert, problem));
         }
+        let shared_ca = roots.above(&key.cert[1..]);
         let clients = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots.store), provider());
         let unusable = |error| Error::file(ca, format!("can't be used: {error}"));
         let required = clients().build().map_err(unusable)?;
@@ -76,6 +79,7 @@ impl NodeTls {
         Ok(Self {
             certificate,
             ca_not_after_s: roots.not_after_s,
+            shared_ca,
             client: server(&key, Arc::clone(&optional), H2),
             http: server(&key, optional, b"http/1.1"),
             peer: server(&key, required, H2),

@@ -1,7 +1,7 @@
 //! Certificates and private keys in PEM files.
 
 use crate::certificate::Certificate;
-use crate::error::Error;
+use crate::error::{Error, KEY_KINDS};
 use rustls::RootCertStore;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::{CryptoProvider, ring};
@@ -74,13 +74,16 @@ pub(crate) struct Roots {
     pub(crate) store: Arc<RootCertStore>,
     /// When the first of them expires, Unix seconds.
     pub(crate) not_after_s: u64,
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Roots {
     /// rustls ignores the dates of a CA and other libraries do not. So this leaves out those that are not valid now.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let (mut store, mut not_after_s, mut problem) = (RootCertStore::empty(), u64::MAX, String::new());
+        let mut certificates = Vec::new();
         for (der, certificate) in read_chain(path)? {
+            certificates.push(der.clone());
             match certificate.check_time().and_then(|()| store.add(der).map_err(|error| format!("is invalid: {error}")))
             {
                 Ok(()) => not_after_s = not_after_s.min(certificate.not_after_s),
@@ -90,7 +93,17 @@ impl Roots {
         if store.is_empty() {
             return Err(Error::file(path, format!("has a CA certificate that {problem}")));
         }
-        Ok(Self { store: Arc::new(store), not_after_s })
+        Ok(Self { store: Arc::new(store), not_after_s, certificates })
+    }
+
+    /// The name of one of these CAs that has signed an intermediate CA. All that it has signed are trusted alike.
+    pub(crate) fn above(&self, intermediates: &[CertificateDer<'static>]) -> Option<String> {
+        let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, parsed)| parsed);
+        let trusted: Vec<_> = self.certificates.iter().filter_map(|der| parse(der.as_ref())).collect();
+        let mut all = intermediates.iter().chain(&self.certificates).filter_map(|der| parse(der.as_ref()));
+        let signed =
+            all.find(|ca| ca.issuer() != ca.subject() && trusted.iter().any(|root| root.subject() == ca.issuer()))?;
+        Some(signed.issuer().to_string())
     }
 }
 
@@ -111,6 +124,9 @@ impl Identity {
         match CertifiedKey::from_der(chain, read_key(&self.key)?, &provider()) {
             Ok(key) => Ok((key, certificate)),
             Err(rustls::Error::InconsistentKeys(_)) => Err(self.mismatch()),
+            Err(rustls::Error::General(_)) => {
+                Err(Error::file(&self.key, format!("has a kind of key that is not supported. {KEY_KINDS}")))
+            }
             Err(error) => Err(Error::file(&self.cert, format!("can't be used with its private key: {error}"))),
         }
     }

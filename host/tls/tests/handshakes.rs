@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails here shows the error")]
 
 use mks_tls::{Authority, ClientTls, Identity, Issued, Name, NodeTls, Port, Stream, Validity, read_certificates};
+use rcgen::KeyPair;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -111,4 +112,53 @@ fn files_load_as_editors_save_them_and_damaged_ones_are_named() {
             assert!(load(&damaged).unwrap_err().contains("node 1.crt"), "{damaged}");
         }
     }
+}
+
+/// A CA or a node, signed by `issuer` or by itself.
+fn signed(name: &str, issuer: Option<&rcgen::Issuer<'_, KeyPair>>) -> (Issued, rcgen::Issuer<'static, KeyPair>) {
+    let (mut params, key) = (rcgen::CertificateParams::default(), KeyPair::generate().unwrap());
+    params.distinguished_name.push(rcgen::DnType::CommonName, name);
+    if name.starts_with("mks:") {
+        params.subject_alt_names.push(rcgen::SanType::URI(name.try_into().unwrap()));
+    } else {
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    }
+    let cert = issuer.map_or_else(|| params.self_signed(&key), |issuer| params.signed_by(&key, issuer)).unwrap();
+    (Issued { cert: cert.pem(), key: key.serialize_pem() }, rcgen::Issuer::new(params, key))
+}
+
+#[tokio::test]
+async fn a_root_above_the_ca_of_the_cluster_admits_other_clusters_and_is_named() {
+    let (home, (root, by_root)) = (tempfile::tempdir().unwrap(), signed("root", None));
+    let [(production, by_production), (staging, by_staging)] =
+        ["production", "staging"].map(|name| signed(name, Some(&by_root)));
+    let holder = |name: &str, by, ca: &Issued| {
+        let (own, _) = signed(name, Some(by));
+        save(&home, name, &Issued { cert: own.cert + &ca.cert, key: own.key })
+    };
+    let (node, stranger) =
+        (holder("mks:node:1", &by_production, &production), holder("mks:node:2", &by_staging, &staging));
+    let load = |id, identity, cas: &[&Issued]| {
+        let file = home.path().join("trusted");
+        fs::write(&file, cas.iter().map(|ca| ca.cert.as_str()).collect::<String>()).unwrap();
+        NodeTls::load(id, identity, &file).unwrap()
+    };
+    let stranger = load(2, &stranger, &[&root]);
+    for (cas, is_wide) in [(&[&root][..], true), (&[&production, &root], true), (&[&production], false)] {
+        let node = load(1, &node, cas);
+        let outcome = meet(&node, Port::Peer, async |to| stranger.connect(to, None).await).await;
+        assert_eq!((node.shared_ca.as_deref(), outcome == "node 2"), (is_wide.then_some("CN=root"), is_wide));
+    }
+    assert_eq!(Ca::new().node(1, "a.test").shared_ca, None);
+}
+
+#[test]
+fn a_key_of_an_unsupported_kind_is_refused_with_the_kinds_that_work() {
+    let ca = Ca::new();
+    let files = ca.issue(&Name::Node(1), "a.test");
+    // The head of a PKCS #8 key with the curve P-521.
+    let key = "MBcCAQAwEAYHKoZIzj0CAQYFK4EEACMEAA==";
+    fs::write(&files.key, format!("-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n")).unwrap();
+    let error = NodeTls::load(1, &files, &ca.file).unwrap_err().to_string();
+    assert!(error.contains("node 1.key has a kind of key") && error.contains("not P-521"), "{error}");
 }

@@ -65,6 +65,13 @@ impl Security {
                 warnings.push(code.warn(text, "mks cert renew secure"));
             }
         }
+        if let Some(name) = &tls.shared_ca {
+            let text = format!(
+                "tls.ca has the CA {name:?}, which signs intermediate CAs. A user or node of any of them is accepted \
+                 here, also `admin` of another cluster. Put only the intermediate CAs of this cluster into tls.ca"
+            );
+            warnings.push(Code::CaTooWide.warn(text, "mks cert show --help"));
+        }
         if self.is_revoked(tls.certificate.key) {
             let text = "the certificate of this node is revoked. Issue a new one with `mks cert node`";
             warnings.push(Code::CertificateInvalid.warn(text, "mks cert node --help"));

@@ -14,6 +14,7 @@ use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::{DiagnoseRequest, StatusRequest};
 use mks_tests_cluster::{Output, metric, mks_at};
 use mks_tls::{Authority, Identity, Name, Port, Validity};
+use rcgen::{CertificateParams, Issuer, KeyPair};
 use serde_json::Value;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -133,7 +134,7 @@ async fn of_memory(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
 }
 
-/// The files of a node whose certificate lasts a day.
+/// The files of a node whose certificate lasts a day, and whose CA has signed another CA.
 fn certificates(home: &Path) -> Tls {
     let file = |name: &str, text: &str| {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(home.join(name)).unwrap();
@@ -142,7 +143,9 @@ fn certificates(home: &Path) -> Tls {
     };
     let day = Validity::lasting(Duration::from_secs(86_400));
     let ca = Authority::create(day).unwrap();
-    let ca = Identity { cert: file("ca.crt", &ca.cert), key: file("ca.key", &ca.key) };
+    let by_ca = Issuer::from_ca_cert_pem(&ca.cert, KeyPair::from_pem(&ca.key).unwrap()).unwrap();
+    let intermediate = CertificateParams::default().signed_by(&KeyPair::generate().unwrap(), &by_ca).unwrap();
+    let ca = Identity { cert: file("ca.crt", &(ca.cert + &intermediate.pem())), key: file("ca.key", &ca.key) };
     let node = Authority::open(&ca).unwrap().issue(&Name::Node(1), &["127.0.0.1".into()], day).unwrap();
     let (cert, key) = (Some(file("tls.crt", &node.cert)), Some(file("tls.key", &node.key)));
     Tls { cert, key, ca: Some(ca.cert), clients: Some(Demand::Accept), peers: None }
@@ -163,7 +166,7 @@ async fn of_security(seen: &mut Seen) {
     let is_there = |code: Code| mks::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
     super::fake::until("the threads have seen it", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
         .await;
-    seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid]).await;
+    seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide]).await;
     seen.everywhere(&node, &[Code::FileNotLoaded, Code::PlainConnections, Code::AuditLinesLost]).await;
 }
 
