@@ -268,6 +268,25 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksCritical fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CERTIFICATE_INVALID", severity="critical"}', values: 1x60}
+      - {series: 'mks_warnings{code="QUORUM_MISSING", severity="critical"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksCritical", alertstate="firing", severity="critical"})
+        eval_time: 3m
+        exp_samples: [{value: 2}]
+  - name: MksCritical is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="CERTIFICATE_EXPIRES", severity="warning"}', values: 1x60}
+      - {series: 'mks_warnings{code="FORMING", severity="critical"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksCritical", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
   - name: MksWarning fires
     interval: 1m
     input_series:

@@ -28,7 +28,7 @@ groups:
           command: mks doctor
 
       - alert: MksNoLeader
-        expr: mks_log_has_leader == 0 and mks_epoch > 0
+        expr: (mks_log_has_leader == 0 and mks_epoch > 0) or on (instance) mks_warnings{code="NO_LEADER"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -125,10 +125,19 @@ groups:
           summary: "A plugin is in quarantine."
           command: mks plugin list
 
-      - alert: MksWarning
+      # MksNotReady gives a node that starts more time.
+      - alert: MksCritical
         expr: |
-          mks_warnings{severity!="note",
-            code!~"NODE_DOWN|NO_LEADER|CLOCK_OFFSET|DISK_(LOW|FULL|CORRUPT)|PLUGIN_QUARANTINED"} > 0
+          mks_warnings{severity="critical", code!~"NO_LEADER|DISK_(FULL|CORRUPT)|PLUGIN_QUARANTINED"} > 0
+          unless mks_warnings{code=~"NO_CLUSTER|FORMING|NOT_ADMITTED|CLOCK_UNCHECKED"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}."
+          command: mks doctor
+
+      - alert: MksWarning
+        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

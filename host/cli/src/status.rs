@@ -4,6 +4,7 @@ use crate::failure::Failure;
 use crate::node::{role, standing};
 use crate::output::{Output, table};
 use crate::{scrub, storage, units, warning};
+use mks::warning::Code;
 use mks_client::Client;
 use mks_proto::v1::{MemberStatus, SealStatus, Severity, Standing, StatusResponse};
 use serde_json::{Value, json};
@@ -106,7 +107,9 @@ fn health_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     let expected = || members.iter().filter(|member| member.standing() != Standing::Dead);
     let (all, up) = (expected().count(), expected().filter(|member| member.alive && member.linked).count());
     if up == all {
-        format!("OK: {up} of {all} nodes are up, no warnings\n{listed}")
+        let is_hidden = details().any(|warning| warning.code == Code::Hidden.word());
+        let seen = if is_hidden { String::new() } else { format!(", node {} has no warnings", status.node) };
+        format!("OK: {up} of {all} nodes are up{seen}\n{listed}")
     } else {
         format!("WARNING: node {} is connected to {up} of {all} nodes only\n{listed}", status.node)
     }
@@ -167,7 +170,6 @@ fn owed_text(member: &MemberStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks::warning::Code;
 
     #[test]
     fn a_member_that_is_down_stands_out() {
@@ -197,7 +199,7 @@ mod tests {
         let seals = SealStatus { sealed: vec![0; 4], waits: vec!["for n2, n3".into()], ..SealStatus::default() };
         let mut status = StatusResponse { ready: true, epoch: 5, seals: Some(seals), ..StatusResponse::default() };
         let text = status_text(&status, &members);
-        assert!(text.starts_with("OK: 3 of 3 nodes are up, no warnings\nnode 0 of "), "{text}");
+        assert!(text.starts_with("OK: 3 of 3 nodes are up, node 0 has no warnings\nnode 0 of "), "{text}");
         assert!(!text.contains("tombstone") && !text.contains("for n2, n3"), "{text}");
         assert_eq!(status_json(&status, &members)["seals"]["waits"][0], "for n2, n3", "scripts still see it");
 
@@ -205,6 +207,8 @@ mod tests {
         assert!(status_text(&status, &members).starts_with("WARNING: node 0 is connected to 2 of 3 nodes only\n"));
         members[2].set_standing(Standing::Dead);
         assert!(status_text(&status, &members).starts_with("OK: 2 of 2 nodes are up"), "a dead one is not expected");
+        status.warning_details = vec![Code::Hidden.warn("warnings are hidden", "mks whoami")];
+        assert!(!status_text(&status, &members).contains("no warnings"));
         status.warning_details = vec![Code::Moving.warn("12 partitions still move", "mks moves")];
         assert!(status_text(&status, &members).contains("no warnings\nNOTE: 12 partitions still move [MOVING]\n"));
         status.warning_details.insert(0, Code::NoLeader.warn("no leader", "mks node list"));

@@ -6,6 +6,7 @@ mod gauges;
 mod memory;
 mod nodes;
 mod plugins;
+mod quorums;
 mod ready;
 mod seals;
 mod waits;
@@ -26,6 +27,7 @@ use std::cmp::Reverse;
 pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let state = handle.state.load();
     let mut warnings = Vec::from_iter(not_ready(handle));
+    warnings.extend(quorums::warnings(handle, &state));
     warnings.extend(nodes::warnings(handle, &state));
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));

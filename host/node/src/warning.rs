@@ -43,6 +43,7 @@ codes! {
     ClockUnchecked = "CLOCK_UNCHECKED", Critical, Node;
     ClockWrong = "CLOCK_WRONG", Critical, Node;
     Stopping = "STOPPING", Act, Node;
+    QuorumMissing = "QUORUM_MISSING", Critical, Node;
     NoLeader = "NO_LEADER", Critical, Node;
     NodeDown = "NODE_DOWN", Act, Node;
     NodeNotConnected = "NODE_NOT_CONNECTED", Act, Node;

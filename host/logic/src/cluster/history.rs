@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Events that are remembered, the latest ones.
 pub const HISTORY_MAX: usize = 256;
 
+const PERIODIC: &str = "periodic change of the epoch";
+
 /// Something that changed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
@@ -74,7 +76,7 @@ impl Entry {
             }
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
             Self::Access { change, .. } => change.to_string(),
-            Self::Advance => "periodic change of the epoch".to_string(),
+            Self::Advance => PERIODIC.to_string(),
             Self::Change { wish, .. } => wish.to_string(),
             Self::Left { node } => format!("{node} has left"),
             Self::Level { level, .. } => format!("the cluster reached level {level}: all members support it"),
@@ -112,6 +114,15 @@ impl core::fmt::Display for Wish {
 }
 
 impl State {
+    /// Epochs after this one that the clock has begun: a measure of time. Those before the history all count.
+    #[must_use]
+    pub fn periods_since(&self, epoch: Epoch) -> u64 {
+        let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
+        let forgotten = self.history.front().filter(|_| self.history.len() >= HISTORY_MAX).map_or(0, after);
+        let periodic = self.history.iter().filter(|event| event.what == PERIODIC);
+        forgotten + periodic.map(|event| after(event).min(event.times.into())).sum::<u64>()
+    }
+
     /// By when a node had left, by the clock of the member that proposed it, Unix milliseconds. `None`: not known.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {

@@ -41,8 +41,8 @@ impl Contact {
                 self.is_leaderless = true;
                 warn!(
                     ?voters,
-                    "the epoch log has no leader: the cluster still serves data, but its configuration can't change \
-                     until a majority of the voters is up"
+                    "the epoch log has no leader: the configuration of the cluster can't change until a majority of \
+                     the voters is up. Requests for data need no leader"
                 );
             }
         }

@@ -68,8 +68,8 @@ pub enum ProposeError {
     Refused(#[from] Refusal),
     /// No majority of voters answers; reads and writes of data go on, configuration waits.
     #[error(
-        "no leader: the configuration can't change until a majority of the voters ({voters:?}) is up. Data is still \
-         served"
+        "no leader: the configuration can't change until a majority of the voters ({voters:?}) is up. Requests for \
+         data need no leader"
     )]
     NoLeader {
         /// Whose majority is missing.

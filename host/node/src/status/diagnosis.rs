@@ -51,8 +51,13 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
             add(&mut findings, report.node, warning);
         }
     }
-    findings.sort_by_key(|finding| Reverse(finding.warning.as_ref().map(|warning| warning.severity)));
+    let urgency = |warning: &Warning| (warning.severity, is_outage(warning));
+    findings.sort_by_key(|finding| Reverse(finding.warning.as_ref().map(urgency)));
     DiagnoseResponse { summary: summary(&state, &nodes, &findings), findings, nodes, node: me }
+}
+
+fn is_outage(warning: &Warning) -> bool {
+    warning.code == Code::QuorumMissing.word()
 }
 
 fn no_report(node: NodeId, reason: &str) -> Warning {
@@ -72,9 +77,11 @@ fn summary(state: &State, nodes: &[NodeReport], findings: &[Finding]) -> String 
     let warnings = || findings.iter().filter_map(|finding| finding.warning.as_ref());
     let problems = warnings().filter(|warning| warning.severity() > Severity::Note).count();
     let state = if warnings().any(|warning| warning.severity() == Severity::Critical) { "CRITICAL" } else { "WARNING" };
+    let fails = warnings().any(is_outage) || !nodes.iter().any(|node| node.ready);
+    let requests = if fails { "requests fail" } else { "all partitions have a quorum" };
     match problems {
         0 => format!("OK: {serving}, no problems"),
-        1 => format!("{state}: {serving}, 1 problem"),
-        _ => format!("{state}: {serving}, {problems} problems"),
+        1 => format!("{state}: {requests}; {serving}, 1 problem"),
+        _ => format!("{state}: {requests}; {serving}, {problems} problems"),
     }
 }

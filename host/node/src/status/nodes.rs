@@ -1,4 +1,4 @@
-//! Warnings about other nodes, the leader and clocks.
+//! Warnings about other nodes and clocks.
 
 use crate::handle::{Handle, PeerView};
 use crate::warning::{Code, SHOW_LOG, Warning};
@@ -11,14 +11,6 @@ pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
-    // A node that has not read its log yet knows no voters.
-    if state.cluster != 0 && handle.epoch_log.status().leader.is_none() {
-        warnings.push(Code::NoLeader.warn(
-            "the epoch log has no leader: the cluster still serves data, but its configuration can't change until a \
-             majority of the voters is up",
-            "mks node list",
-        ));
-    }
     // A member that was declared dead must not be started again.
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));

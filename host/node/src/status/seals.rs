@@ -8,17 +8,19 @@ use mks_logic::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// Epochs that tombstone GC usually lags behind. Members report an epoch two epochs later, restarted ones up to two
-/// later than that. Partitions that have moved follow some 20 minutes later, and an epoch takes 15 minutes at most.
+/// Periodic epochs that tombstone GC usually lags behind. Members report an epoch two epochs later, restarted ones up
+/// to two later than that. Changes of the cluster begin many epochs within seconds, so those do not count.
 const LAG_USUAL: u64 = 8;
 
-/// The warning that tombstone GC has waited for unusually long. In a new cluster, each member has begun an epoch.
+/// The warning that tombstone GC has waited for unusually long. Partitions that move wait by design.
 pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
-    let sealed = state.partitions().map(|partition| state.sealed(partition).epoch.0).min()?;
-    let lag = state.epoch.0.saturating_sub(sealed);
-    if lag <= LAG_USUAL + state.members.len() as u64 {
+    let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
+    let sealed = state.partitions().filter(stays).map(|partition| state.sealed(partition).epoch).min();
+    let sealed = sealed.unwrap_or(state.closed().epoch);
+    if state.periods_since(sealed) <= LAG_USUAL {
         return None;
     }
+    let lag = state.epoch.0.saturating_sub(sealed.0);
     let waits = seal_waits(handle, state);
     (!waits.is_empty()).then(|| {
         let waits = waits.join("; ");

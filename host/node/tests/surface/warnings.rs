@@ -1,13 +1,13 @@
 //! Each kind of warning is triggered, and shows with the same code in all places.
 
 use super::access::Guarded;
-use super::fake::{FakeNode, open_store, own_plugins, security};
+use super::fake::{FakeNode, SINGLE, open_store, own_plugins, security};
 use super::figures::RESERVE_BYTES;
 use super::http::{ask, ask_with};
 use mks::handle::{PumpView, Site};
 use mks::security::settings::{Audit, Demand, Policy, Settings, Tls};
 use mks::warning::Code;
-use mks_logic::cluster::{Member, Plugin, Quarantine, Standing};
+use mks_logic::cluster::{Entry, Member, Plugin, Quarantine, Standing};
 use mks_logic::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::moves::{MoveError, Moving, Phase, Way};
 use mks_logic::port::{ResolverHash, Role};
@@ -92,9 +92,11 @@ async fn of_the_cluster(seen: &mut Seen) {
     });
     let codes = [Code::NoLeader, Code::NodeDown, Code::NodeNotConnected, Code::ClockOffset, Code::TimestampsAhead];
     seen.everywhere(&node, &codes).await;
-    seen.everywhere(&node, &[Code::NodeNotAccepted, Code::WeightTooSmall, Code::MoveFails]).await;
+    seen.everywhere(&node, &[Code::QuorumMissing, Code::NodeNotAccepted, Code::WeightTooSmall, Code::MoveFails]).await;
     assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "a new cluster has had no time for it");
     node.log.edit(|state| (state.asked, state.epoch) = (1, Epoch(50)));
+    assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "moves begin many epochs within seconds");
+    node.log.edit(|state| (0..9).for_each(|_| _ = state.apply(&Entry::Advance).unwrap()));
     seen.everywhere(&node, &[Code::Moving, Code::TombstoneGcStuck]).await;
 }
 
@@ -166,7 +168,8 @@ async fn of_security(seen: &mut Seen) {
     let is_there = |code: Code| mks::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
     super::fake::until("the threads have seen it", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
         .await;
-    seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide]).await;
+    seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide])
+        .await;
     seen.everywhere(&node, &[Code::FileNotLoaded, Code::PlainConnections, Code::AuditLinesLost]).await;
 }
 
@@ -189,9 +192,12 @@ async fn a_diagnosis_has_the_warnings_of_other_nodes_and_names_those_that_did_no
     let diagnosis = node.admin().await.diagnose(DiagnoseRequest {}).await.unwrap().into_inner();
     let found: Vec<_> =
         diagnosis.findings.iter().map(|one| (&*one.warning.as_ref().unwrap().code, &*one.reporters)).collect();
-    assert_eq!(found[..2], [("DISK_FULL", &[2][..]), ("NO_REPORT", &[1][..])], "the most severe one comes first");
+    let first = [("QUORUM_MISSING", &[1][..]), ("DISK_FULL", &[2]), ("NO_REPORT", &[1])];
+    assert_eq!(found[..3], first, "the most severe one comes first");
+    let outage = &diagnosis.findings[0].warning.as_ref().unwrap().text;
+    assert!(outage.contains(&format!("keyspaces: {SINGLE}. ")), "only a keyspace with one copy fails: {outage}");
     assert!(found.iter().all(|(code, _)| *code != "MOVING"), "the epoch log is read on one node only: {found:?}");
-    assert_eq!(diagnosis.summary, "CRITICAL: 2 of 3 nodes report that they serve, 5 problems");
+    assert_eq!(diagnosis.summary, "CRITICAL: requests fail; 2 of 3 nodes report that they serve, 6 problems");
     assert_eq!(mks(&node, &["doctor"]).await.status, 9);
 }
 

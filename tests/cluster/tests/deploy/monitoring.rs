@@ -24,13 +24,19 @@ async fn the_doctor_names_a_killed_node_once_with_the_command_that_starts_it() {
     cluster.eventually("all is well", async |_| doctor().status == 0).await;
     assert!(doctor().text().starts_with("OK: 3 of 3 nodes report that they serve, no problems\n"));
     cluster.node_mut(3).kill();
-    let expected =
-        "WARNING: 2 of 3 nodes report that they serve, 1 problem\nWARNING: n1, n2 report: n3 does not answer";
+    let expected = "WARNING: all partitions have a quorum; 2 of 3 nodes report that they serve, 1 problem\n\
+                    WARNING: n1, n2 report: n3 does not answer";
     cluster.eventually("both others report it", async |_| doctor().text().starts_with(expected)).await;
     let output = doctor();
     assert!(output.text().contains("  run on the machine of n3: systemctl start mks\n"), "{output:?}");
     assert_eq!((output.status, &*output.stderr), (8, ""));
     assert_eq!(metric(&cluster.node(2).metrics(), "mks_members", &[r#"standing="up",alive="false""#]), 1.0);
+
+    cluster.node_mut(2).kill();
+    let expected = "CRITICAL: requests fail; 1 of 3 nodes report that they serve, 4 problems\n\
+                    CRITICAL: n1 reports: requests fail: ";
+    cluster.eventually("the outage is reported first", async |_| doctor().text().starts_with(expected)).await;
+    assert_eq!(doctor().status, 9);
 }
 
 #[test]
