@@ -4,13 +4,12 @@ Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_N
 """
 
 import os
-import shutil
 import signal
 import subprocess
 import sys
 import time
 
-from selenium import webdriver
+from chromium import start_browser
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver import ActionChains, Keys
 from selenium.webdriver.support.ui import WebDriverWait
@@ -31,16 +30,6 @@ PAGES = {
 def mks(*arguments, stdin=None):
     command = [MKS, "--addr", ADDRESSES, "--cluster-key", CLUSTER_KEY, *arguments]
     return subprocess.run(command, input=stdin, text=True, check=True, stdout=subprocess.PIPE).stdout.strip()
-
-
-def start_browser():
-    options = webdriver.ChromeOptions()
-    options.binary_location = shutil.which("chromium")
-    flags = "headless disable-gpu disable-quic no-first-run disable-background-networking disable-component-update"
-    for flag in flags.split() + ["disable-sync"] + ["no-sandbox"] * (os.geteuid() == 0):
-        options.add_argument(f"--{flag}")
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    return webdriver.Chrome(options, webdriver.ChromeService(shutil.which("chromedriver")))
 
 
 def text():

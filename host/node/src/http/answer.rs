@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::context_text;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Seconds after which trying again makes sense when the reason passes.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
@@ -20,6 +20,15 @@ const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("mks-context");
 /// A session token, as base64url.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("mks-session");
+
+/// Makes nginx pass on each part of a stream at once.
+pub(super) const UNBUFFERED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+
+/// The error that ends a stream.
+pub(super) fn error_json(fault: &Fault) -> Value {
+    json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })
+}
 
 /// Why there is no good answer.
 #[derive(Debug)]

@@ -1,22 +1,21 @@
 //! Queries: a page as JSON, a whole keyspace as JSON lines, changes as server-sent events.
 
-use super::Called;
-use super::answer::Refusal;
+use super::answer::{Refusal, UNBUFFERED, error_json};
 use super::keys::{query, session_of};
 use super::params::{Params, keyspace_of, range_of, token_of};
+use super::{Called, events};
 use crate::fault::Fault;
 use crate::grpc::convert::{self, check};
 use crate::handle::Handle;
-use crate::items::{Detail, json as item_json, token_text, watch_json};
+use crate::items::{Detail, json as item_json, token_text};
 use crate::net::{Pool, Stopping, Unread};
 use crate::scan::Step;
 use crate::stream::Reader;
 use crate::token::Seals;
-use crate::watch::Notice;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use axum::http::{HeaderMap, Uri};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures_util::StreamExt as _;
@@ -72,7 +71,8 @@ pub(super) async fn scan(
         Err(refusal) => Refusal::counted(refusal, &handle),
         Ok((steps, detail)) => {
             let lines = steps.map(move |step| Ok::<_, Infallible>(lines(step, detail)));
-            (Extension(Pool::Streams), [(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response()
+            let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson")), UNBUFFERED];
+            (Extension(Pool::Streams), headers, Body::from_stream(lines)).into_response()
         }
     }
 }
@@ -96,25 +96,10 @@ pub(super) async fn watch(
         let detail = detail(request.show);
         let polls = check(&handle, &caller, |checker| checker.watch(request))?;
         let notices = crate::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
-        let events = Body::from_stream(notices.map(move |notice| Ok::<_, Infallible>(event(notice, detail))));
-        Ok((Extension(Pool::Streams), [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], events).into_response())
+        let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
+        Ok((Extension(Pool::Streams), events).into_response())
     };
     begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
-}
-
-/// JSON has no raw line breaks, so a value can't end its event.
-fn event(notice: Result<Notice, Fault>, detail: Detail) -> String {
-    match notice.map(convert::watched) {
-        Ok(response) => {
-            let id = token_text(&response.token).map(|token| format!("id: {token}\n")).unwrap_or_default();
-            format!("{id}data: {}\n\n", watch_json(&response, detail))
-        }
-        Err(fault) => format!("event: error\ndata: {}\n\n", error_json(&fault)),
-    }
-}
-
-fn error_json(fault: &Fault) -> Value {
-    json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })
 }
 
 fn detail(show: i32) -> Detail {

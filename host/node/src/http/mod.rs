@@ -4,6 +4,7 @@
 
 mod admin;
 mod answer;
+mod events;
 mod keys;
 mod lists;
 mod origin;
@@ -23,10 +24,11 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get};
 use axum::{Extension, Router};
+use events::WATCH_ROUTE;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -60,8 +62,9 @@ const OPENAPI: &str = include_str!("../../../../proto/openapi.json");
 pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
-    let (metrics, router) = (handle.metrics.clone(), router(handle.clone(), stopping.clone()));
-    let (door, probes) = (stopping.clone(), probes(handle.clone()));
+    let shared = |router| origin::share(router, &handle.http_origins);
+    let (metrics, router) = (handle.metrics.clone(), shared(router(handle.clone(), stopping.clone())));
+    let (door, probes) = (stopping.clone(), shared(probes(handle.clone())));
     let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, seat| {
         let router = if seat == Seat::Regular { &router } else { &probes };
         connection(stream, seat, router.clone(), handle.clone(), door.clone())
@@ -139,14 +142,15 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
-        ("/v1/keyspaces/{keyspace}/watch", get(lists::watch)),
+        (WATCH_ROUTE, get(lists::watch)),
         ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
     ];
     own.into_iter().chain(admin::routes()).chain(ui::routes()).collect()
 }
 
 fn guarded(route: &'static str, methods: MethodRouter<Handle>) -> MethodRouter<Handle> {
-    methods.layer(from_fn_with_state(route, authorize))
+    let methods = methods.layer(from_fn_with_state(route, authorize));
+    if route == WATCH_ROUTE { methods.layer(from_fn(events::keep_trying)) } else { methods }
 }
 
 fn router(handle: Handle, stopping: Stopping) -> Router {
@@ -167,10 +171,12 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
 /// The routes of a connection beyond the limit.
 fn probes(handle: Handle) -> Router {
     let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+    let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
     Router::new()
+        .route(WATCH_ROUTE, any(busy).layer(from_fn(events::keep_trying)))
         .route("/health", guarded("/health", get(health)))
         .route("/ready", guarded("/ready", get(ready)))
-        .fallback(async move || Refusal::from(Fault::new(Reason::Busy, message)))
+        .fallback(busy)
         .with_state(handle)
 }
 

@@ -1,13 +1,17 @@
-//! Writes that web pages ask for. A page of another site must not write through the browser of someone who can reach
-//! this node.
+//! What web pages may do. A page of another site must not write through the browser of a user who can reach this node,
+//! unless `listen.http_origins` names it.
 //!
 //! Browsers say in `Sec-Fetch-Site` how the page relates to this node, but not over plain HTTP, except on localhost.
 //! They say in `Origin` where the page is from, but not with a GET. So three checks are needed, one for each case.
 
 use super::answer::Refusal;
+use axum::Router;
 use axum::http::header::{HOST, ORIGIN, USER_AGENT};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
+use std::sync::Arc;
+use std::time::Duration;
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
@@ -18,6 +22,28 @@ const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?<
 /// No other page may show the button as if it were its own.
 const NO_FRAMES: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-frame-options"), HeaderValue::from_static("DENY"));
+
+/// Headers of answers that a page of another origin may read.
+const EXPOSED: [&str; 6] =
+    ["mks-written", "mks-expires-ms", "mks-context", "mks-siblings", "mks-session", "retry-after"];
+const PREFLIGHT_KEPT: Duration = Duration::from_secs(600);
+
+/// Lets pages of the `allowed` origins read answers, and use all methods and headers (CORS).
+pub(super) fn share(router: Router, allowed: &Arc<Vec<String>>) -> Router {
+    if allowed.is_empty() {
+        return router;
+    }
+    let allowed = Arc::clone(allowed);
+    let is_listed = move |origin: &str| allowed.iter().any(|allowed| is_same(allowed, origin));
+    let cors = CorsLayer::new()
+        .allow_origin(AllowOrigin::predicate(move |origin, _| origin.to_str().is_ok_and(&is_listed)))
+        .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE])
+        .allow_headers(AllowHeaders::mirror_request())
+        .allow_credentials(true)
+        .expose_headers(EXPOSED.map(HeaderName::from_static))
+        .max_age(PREFLIGHT_KEPT);
+    router.layer(cors)
+}
 
 /// Refuses a write that a page of another site asks for. Pages of the node's own address and of the `allowed` origins
 /// may write, and so may all clients that are not browsers.

@@ -429,7 +429,8 @@ async fn a_request_under_way_is_answered_when_the_node_stops() {
 #[tokio::test]
 async fn no_write_loses_a_header_that_changes_its_meaning() {
     let node = FakeNode::start().await;
-    for (method, path) in [("PUT", format!("{KEYS}/k")), ("DELETE", format!("{KEYS}/k")), ("POST", "/set?key=k".into())] {
+    for (method, path) in [("PUT", format!("{KEYS}/k")), ("DELETE", format!("{KEYS}/k")), ("POST", "/set?key=k".into())]
+    {
         for header in ["if-match: \"1\"", "if-none-match: *", "if-unmodified-since: 0", "content-range: bytes 1-1/2"] {
             let page = ask_with(&node, method, &path, &format!("{header}\r\n"), b"v").await;
             assert_eq!(page.error(), (400, "INVALID".into()), "{method} {header}");
@@ -440,4 +441,26 @@ async fn no_write_loses_a_header_that_changes_its_meaning() {
         assert!(ask_with(&node, "GET", path, "mks-session: new\r\n", b"").await.headers.contains_key("mks-session"));
     }
     node.stopped().await;
+}
+
+#[tokio::test]
+async fn only_pages_of_a_listed_origin_may_read_answers() {
+    let origins = Arc::new(vec!["https://kv.example.org".to_owned()]);
+    let node = FakeNode::start_with(|handle| handle.http_origins = origins).await;
+    for (origin, is_listed) in [("https://kv.example.org", true), ("http://kv.example.org", false), ("null", false)] {
+        let headers = format!("origin: {origin}\r\naccess-control-request-method: PUT\r\n");
+        for method in ["OPTIONS", "GET"] {
+            let page = ask_with(&node, method, "/v1/keyspaces/default/keys/a", &headers, b"").await;
+            let allowed = page.headers.get("access-control-allow-origin").map(String::as_str);
+            assert_eq!(allowed, is_listed.then_some(origin), "{method} {origin}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_watch_has_a_status_other_than_200_only_for_errors_that_stay() {
+    let page = ask(&FakeNode::start_forming().await, "GET", "/v1/keyspaces/default/watch?key=a").await;
+    assert_eq!((page.status, &*page.headers["x-accel-buffering"]), (200, "no"));
+    assert!(["event: error\n", "FORMING", "retry:"].iter().all(|part| page.text().contains(part)), "{}", page.text());
+    assert_eq!(ask(&FakeNode::start().await, "GET", "/v1/keyspaces/none/watch?key=a").await.status, 404);
 }

@@ -1,6 +1,6 @@
 //! A cluster among the programs around it: supervisors, proxies, Prometheus, collectors, browsers, containers.
 
-mod dashboard;
+mod browser;
 mod monitoring;
 mod packages;
 mod supervisor;

@@ -1,19 +1,40 @@
-//! The dashboard in Chromium. The steps are in `python/dashboard.py`, and its screenshots stay in the build directory.
+//! The dashboard, and a page of another site, in Chromium. The steps are in `python/`. Screenshots of the dashboard
+//! stay in the build directory.
 
-use super::{lacks, repository};
+use super::{beside, lacks, repository};
 use mks_tests_cluster::{Cluster, mks_binary, python_venv, run_patiently, skipped};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+/// A Python with Selenium. `None`: the test is skipped.
+fn python_for(test: &str) -> Option<PathBuf> {
+    static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    if lacks(test, &["chromium", "chromedriver"]) {
+        return None;
+    }
+    let install = || python_venv(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-browser"), &["selenium"]);
+    PYTHON.get_or_init(install).clone().inspect_err(|reason| skipped(test, reason)).ok()
+}
+
+#[test]
+fn a_page_of_a_listed_site_writes_and_its_watch_waits_for_a_place() {
+    let Some(python) = python_for("a_page_of_a_listed_site") else { return };
+    let mut cluster = Cluster::configured(1, "[limits]\nwatched_partitions_max = 1");
+    let site = beside(&cluster, 8080).to_string();
+    let node = cluster.node_mut(1);
+    assert!(node.terminate().success());
+    node.set_arguments(&[&format!("--set=listen.http_origins=http://{site}")]);
+    node.start();
+    node.wait_ready();
+    let script = repository("tests/cluster/python/other_site.py");
+    let output = run_patiently(python, &[script.to_str().unwrap(), &site, &node.url("/v1/keyspaces/default")]);
+    assert_eq!(output.status, 0, "{}", output.stderr);
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    if lacks("the_dashboard", &["chromium", "chromedriver"]) {
-        return;
-    }
-    let python = match python_venv(&kept.join("python-browser"), &["selenium"]) {
-        Ok(python) => python,
-        Err(reason) => return skipped("the_dashboard", &reason),
-    };
+    let Some(python) = python_for("the_dashboard") else { return };
     let mut cluster = Cluster::of(3);
     // The command on the page asks this test to start the node.
     let (asked, setting) = (
