@@ -1,5 +1,6 @@
 //! Commands for access control.
 
+mod last_admin;
 mod login;
 mod mode;
 mod roles;

@@ -1,5 +1,6 @@
 //! `mks role`
 
+use super::last_admin::{self, Consent};
 use super::{Change, change, list};
 use crate::failure::Failure;
 use crate::output::{Output, table};
@@ -14,11 +15,18 @@ pub(crate) enum RoleCommand {
     /// Add grants to a role; a new role is created
     Grant(GrantArgs),
     /// Take grants from a role
-    Revoke(GrantArgs),
+    Revoke {
+        #[command(flatten)]
+        grants: GrantArgs,
+        #[command(flatten)]
+        consent: Consent,
+    },
     /// Remove a role, also from its users and tokens
     Remove {
         /// Name of the role
         role: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Show all roles
     List,
@@ -43,8 +51,12 @@ impl From<GrantArgs> for RoleGrants {
 pub(super) async fn run(client: &Client, command: RoleCommand, output: &Output) -> Result<(), Failure> {
     match command {
         RoleCommand::Grant(args) => change(client, Change::Grant(args.into()), output).await,
-        RoleCommand::Revoke(args) => change(client, Change::Revoke(args.into()), output).await,
-        RoleCommand::Remove { role } => change(client, Change::RemoveRole(role), output).await,
+        RoleCommand::Revoke { grants, consent } => {
+            last_admin::change(client, Change::Revoke(grants.into()), consent, output).await
+        }
+        RoleCommand::Remove { role, consent } => {
+            last_admin::change(client, Change::RemoveRole(role), consent, output).await
+        }
         RoleCommand::List => {
             let roles = list(client).await?.roles;
             let json: Value = roles.iter().map(|role| json!({ "name": role.role, "grants": role.grants })).collect();

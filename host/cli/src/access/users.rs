@@ -1,5 +1,6 @@
 //! `mks user`
 
+use super::last_admin::{self, Consent};
 use super::login::read_new_password;
 use super::{Change, change, list};
 use crate::failure::Failure;
@@ -20,6 +21,8 @@ pub(crate) enum UserCommand {
     Remove {
         /// User name
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Show all users
     List,
@@ -59,6 +62,8 @@ pub(crate) struct AlterArgs {
     /// Undo --disable
     #[arg(long, conflicts_with = "disable")]
     enable: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl UserArgs {
@@ -90,8 +95,12 @@ impl AlterArgs {
 pub(super) async fn run(client: &Client, command: UserCommand, output: &Output) -> Result<(), Failure> {
     match command {
         UserCommand::Add(args) => change(client, Change::AddUser(args.settings()?), output).await,
-        UserCommand::Alter(args) => change(client, Change::AlterUser(args.settings()?), output).await,
-        UserCommand::Remove { name } => change(client, Change::RemoveUser(name), output).await,
+        UserCommand::Alter(args @ AlterArgs { consent, .. }) => {
+            last_admin::change(client, Change::AlterUser(args.settings()?), consent, output).await
+        }
+        UserCommand::Remove { name, consent } => {
+            last_admin::change(client, Change::RemoveUser(name), consent, output).await
+        }
         UserCommand::List => {
             let users = list(client).await?.users;
             output.result(&users.iter().map(user_json).collect::<Value>(), |_| users_text(&users))

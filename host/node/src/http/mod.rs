@@ -16,7 +16,7 @@ use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::metrics::{Format, Surface};
 use crate::net::{self, Outgoing, Seat, Stopping, Unread};
-use crate::security::{Caller, Connection};
+use crate::security::{Caller, Connection, NO_ROUTE};
 use crate::status;
 use crate::trace::{TRACEPARENT, Tracer};
 use answer::Refusal;
@@ -163,7 +163,7 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
                 None => router.route(route, methods),
             }
         })
-        .fallback(guarded("", any(wrong_path)))
+        .fallback(guarded(NO_ROUTE, any(wrong_path)))
         .layer(Extension(stopping))
         .with_state(handle)
 }

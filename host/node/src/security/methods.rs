@@ -102,9 +102,16 @@ pub static METHODS: &[Method] = &[
     method("/ready", Public),
 ];
 
+/// Stands for each HTTP path without a route. Its handler only says so.
+pub(crate) const NO_ROUTE: &str = "";
+
 impl Method {
     pub(super) fn of(path: &str) -> &'static Self {
         static UNLISTED: Method = method("unknown", Unlisted);
+        static ABSENT: Method = method("unknown", Keyspace);
+        if path == NO_ROUTE {
+            return &ABSENT;
+        }
         METHODS.iter().find(|method| method.path == path).unwrap_or(&UNLISTED)
     }
 }

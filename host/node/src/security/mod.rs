@@ -19,6 +19,7 @@ pub mod settings;
 
 pub use caller::Caller;
 pub use connection::Connection;
+pub(crate) use methods::NO_ROUTE;
 pub use methods::{METHODS, Method};
 pub(crate) use permit::Action;
 pub use permit::Permit;

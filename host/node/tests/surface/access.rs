@@ -220,3 +220,12 @@ async fn the_audit_log_has_each_event_once_and_no_key_value_or_secret() {
     let expected = [altered, "login ada OK", "data ada put OK", "login ada OK", "refused ada get FORBIDDEN"];
     assert_eq!(lines[lines.len() - 5..], expected);
 }
+
+#[tokio::test]
+async fn a_wrong_path_is_not_found_for_a_user_and_asks_others_to_log_in() {
+    let guarded = Guarded::start().await;
+    let header = format!("authorization: Bearer {}\r\n", guarded.user("reader", "read:default").await);
+    for (headers, status) in [(&*header, 404), ("", 401)] {
+        assert_eq!(ask_with(&guarded.node, "GET", "/v1/keys", headers, b"").await.status, status);
+    }
+}

@@ -125,7 +125,9 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
             let name = format!("{} {}", verb.replace("HEAD", "GET"), path.trim_start_matches("/v1/keyspaces/default"));
             let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);
-            assert_eq!(row(&tokens, serves).await, expected(&name).unwrap_or("-----"), "{verb} {path}");
+            // Each user learns that a path does not exist.
+            let others = if route == "/unlisted" { "-RWOA" } else { "-----" };
+            assert_eq!(row(&tokens, serves).await, expected(&name).unwrap_or(others), "{verb} {path}");
         }
     }
 }

@@ -50,6 +50,7 @@ fn a_node_names_what_is_wrong_with_its_files() {
 fn the_cluster_key_replaces_a_lost_admin_password() {
     let mut cluster = initialized(1);
     start(&mut cluster);
+    fails(&cluster, "admin user remove admin", "add --yes");
     succeeds(&cluster, "echo 'soon forgotten' | admin user alter admin --password; rm -r secure/admin");
     let with_ca = |commands| format!("export MKS_CA=secure/ca.crt; {commands}");
     fails(&cluster, &with_ca("echo 'a good guess' | mks login admin"), "--cluster-key FILE user alter NAME --password");
