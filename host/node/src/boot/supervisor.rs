@@ -2,7 +2,9 @@
 
 use crate::handle::Handle;
 use crate::status;
-use sd_notify::NotifyState;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -25,13 +27,11 @@ pub(super) enum News {
 pub(super) struct Supervisor(Option<SyncSender<News>>);
 
 impl Supervisor {
-    pub(super) fn connect() -> std::io::Result<Self> {
-        if std::env::var_os("NOTIFY_SOCKET").is_none() {
-            return Ok(Self(None));
-        }
+    pub(super) fn connect() -> io::Result<Self> {
+        let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(Self(None)) };
         let (sender, queue) = sync_channel(WAITING_MAX);
         let thread = std::thread::Builder::new().name("mks-notify".into());
-        thread.spawn(move || queue.iter().for_each(|news| send(&news)))?;
+        thread.spawn(move || queue.iter().for_each(|news| send(&socket, &news)))?;
         Ok(Self(Some(sender)))
     }
 
@@ -53,14 +53,39 @@ impl Supervisor {
     }
 }
 
-fn send(news: &News) {
-    let state = match news {
-        News::Started | News::Reloaded => NotifyState::Ready,
-        News::Reloading => NotifyState::Reloading,
-        News::Stopping => NotifyState::Stopping,
-        News::Status(text) => NotifyState::Status(text),
+fn send(socket: &OsStr, news: &News) {
+    let line = match news {
+        News::Started | News::Reloaded => "READY=1\n".to_owned(),
+        News::Reloading => "RELOADING=1\n".to_owned(),
+        News::Stopping => "STOPPING=1\n".to_owned(),
+        News::Status(text) => format!("STATUS={text}\n"),
     };
-    if let Err(error) = sd_notify::notify(&[state]) {
+    if let Err(error) = address(socket).and_then(|to| UnixDatagram::unbound()?.send_to_addr(line.as_bytes(), &to)) {
         tracing::warn!(%error, "can't notify the service manager at NOTIFY_SOCKET; the node continues");
+    }
+}
+
+/// A path, or `@NAME` in the abstract namespace. The crate sd-notify knows only paths.
+fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        return <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
+}
+
+#[cfg(target_os = "linux")]
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abstract_socket_is_notified() {
+        let name = format!("@mks-test-{}", std::process::id());
+        let manager = UnixDatagram::bind_addr(&address(name.as_ref()).unwrap()).unwrap();
+        assert_eq!(manager.local_addr().unwrap().as_pathname(), None);
+        send(name.as_ref(), &News::Started);
+        let mut line = [0; 8];
+        assert_eq!((manager.recv(&mut line).unwrap(), &line), (8, b"READY=1\n"));
     }
 }
