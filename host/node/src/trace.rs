@@ -6,6 +6,7 @@ mod steps;
 
 pub(crate) use steps::Steps;
 
+use hyper::HeaderMap;
 use mks_logic::id::NodeId;
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{
@@ -21,8 +22,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The header of W3C Trace Context.
-pub(crate) const TRACEPARENT: &str = "traceparent";
+/// The headers of W3C Trace Context.
+const TRACEPARENT: &str = "traceparent";
+const TRACESTATE: &str = "tracestate";
 /// How long a stopping node waits for the collector to take its last spans.
 const LAST_SPANS: Duration = Duration::from_secs(1);
 
@@ -38,7 +40,12 @@ impl Parent {
     /// `None`: the header is malformed, or its trace is not sampled.
     #[must_use]
     pub fn parse(traceparent: &str) -> Option<Self> {
-        let headers = HashMap::from([(TRACEPARENT.to_owned(), traceparent.to_owned())]);
+        Self::with_state(traceparent, "")
+    }
+
+    fn with_state(traceparent: &str, tracestate: &str) -> Option<Self> {
+        let headers = [(TRACEPARENT, traceparent), (TRACESTATE, tracestate)];
+        let headers = HashMap::from(headers.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let span = TraceContextPropagator::new().extract(&headers).span().span_context().clone();
         (span.is_valid() && span.is_sampled()).then(|| Self(Arc::new(span)))
     }
@@ -99,8 +106,9 @@ impl Tracer {
     }
 
     /// The span of a client's request, if the client asks for one.
-    pub(crate) fn request(&self, name: impl FnOnce() -> String, traceparent: Option<&[u8]>) -> Option<Span> {
-        let parent = Parent::parse(std::str::from_utf8(traceparent?).ok()?)?;
+    pub(crate) fn request(&self, name: impl FnOnce() -> String, headers: &HeaderMap) -> Option<Span> {
+        let text = |name| headers.get(name)?.to_str().ok();
+        let parent = Parent::with_state(text(TRACEPARENT)?, text(TRACESTATE).unwrap_or_default())?;
         Some(self.start(name(), SpanKind::Server, &parent))
     }
 
@@ -138,6 +146,7 @@ mod tests {
     fn only_a_sampled_and_well_formed_header_starts_a_trace() {
         let sampled = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         assert_eq!(Parent::parse(sampled).unwrap().header(), sampled);
+        assert_eq!(Parent::with_state(sampled, "vendor=7").unwrap().0.trace_state().header(), "vendor=7");
         let zeros = "00-00000000000000000000000000000000-b7ad6b7169203331-01";
         for header in [&sampled.replace("-01", "-00"), &sampled[..40], zeros, "", "ü-ü-ü-ü"] {
             assert!(Parent::parse(header).is_none(), "{header}");

@@ -10,7 +10,7 @@ use crate::scan::{self, Step};
 use crate::security::Caller;
 use crate::stream::Reader;
 use crate::token::Seals;
-use crate::trace::{Span, TRACEPARENT};
+use crate::trace::Span;
 use crate::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
@@ -57,9 +57,10 @@ impl KvService {
         // Clients with a retry policy add it from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
         let timeout = timeout_of(request.metadata());
-        let span = handle.tracer.as_ref().and_then(|tracer| {
-            tracer.request(|| caller.method_path().to_owned(), request.metadata().get(TRACEPARENT).map(AsRef::as_ref))
-        });
+        let span = handle
+            .tracer
+            .as_ref()
+            .and_then(|tracer| tracer.request(|| caller.method_path().to_owned(), request.metadata().as_ref()));
         let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
         request.retried |= retried;
         request.connection = unread.connection(handle.node);

@@ -18,7 +18,7 @@ use crate::metrics::{Format, Surface};
 use crate::net::{self, Outgoing, Seat, Stopping, Unread};
 use crate::security::{Caller, Connection, NO_ROUTE};
 use crate::status;
-use crate::trace::{TRACEPARENT, Tracer};
+use crate::trace::Tracer;
 use answer::Refusal;
 use axum::body::Body;
 use axum::extract::State;
@@ -181,8 +181,7 @@ fn probes(handle: Handle) -> Router {
 }
 
 async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: Request<Body>, next: Next) -> Response {
-    let traceparent = request.headers().get(TRACEPARENT).map(AsRef::as_ref);
-    match tracer.request(|| format!("{} {route}", request.method()), traceparent) {
+    match tracer.request(|| format!("{} {route}", request.method()), request.headers()) {
         Some(span) => span.as_parent().around(next.run(request)).await,
         None => next.run(request).await,
     }
