@@ -2,9 +2,10 @@
 //! whose `Any` holds an [`ErrorDetail`]. Client libraries of every language know how to unpack the first two.
 
 use crate::v1::ErrorDetail;
-use bytes::Bytes;
-use prost::Message;
+use prost::Message as _;
+use prost_types::Any;
 use tonic::{Code, Status};
+use tonic_types::Status as RpcStatus;
 
 /// Most bytes that a status takes in headers, details and message together. Many clients refuse headers above 8 KiB,
 /// and then show none of it.
@@ -16,26 +17,6 @@ const MESSAGE_BYTES_MAX: usize = 256;
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
 
-/// `google.rpc.Status`: <https://google.aip.dev/193>.
-#[derive(Clone, PartialEq, Message)]
-struct RpcStatus {
-    #[prost(int32, tag = "1")]
-    code: i32,
-    #[prost(string, tag = "2")]
-    message: String,
-    #[prost(message, repeated, tag = "3")]
-    details: Vec<Any>,
-}
-
-/// `google.protobuf.Any`.
-#[derive(Clone, PartialEq, Message)]
-struct Any {
-    #[prost(string, tag = "1")]
-    type_url: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    value: Bytes,
-}
-
 /// The status that carries `detail`: its code and message for every client, all of it for those that read the details.
 /// It takes up to [`STATUS_BYTES_MAX`]: longer messages are shortened, and contexts above [`CONTEXT_BYTES_MAX`] are
 /// left out.
@@ -43,7 +24,7 @@ struct Any {
 pub fn status_of(detail: &ErrorDetail) -> Status {
     let code = i32::try_from(detail.code).unwrap_or(Code::Unknown as i32);
     let encode = |message: &str, detail: &ErrorDetail| {
-        let any = Any { type_url: DETAIL_TYPE_URL.into(), value: detail.encode_to_vec().into() };
+        let any = Any { type_url: DETAIL_TYPE_URL.into(), value: detail.encode_to_vec() };
         RpcStatus { code, message: message.into(), details: vec![any] }.encode_to_vec()
     };
     let details = encode(&detail.message, detail);
@@ -83,12 +64,13 @@ fn shortened(text: &str, bytes_max: usize) -> String {
 pub fn detail_of(status: &Status) -> Option<ErrorDetail> {
     let rpc = RpcStatus::decode(status.details()).ok()?;
     let any = rpc.details.into_iter().find(|any| any.type_url == DETAIL_TYPE_URL)?;
-    ErrorDetail::decode(any.value).ok()
+    ErrorDetail::decode(&*any.value).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     #[test]
     fn a_detail_survives_the_trip_through_a_status() {
