@@ -4,6 +4,8 @@
 x-node: &node
   image: ${MKS_IMAGE:-localhost/mks:0.2.0}
   read_only: true
+  # `mks config check` and `mks plugin check` compile components there.
+  tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges"]
   stop_grace_period: 30s

@@ -28,7 +28,7 @@ need_lane_tools() {
       ;;
     deploy)
       need_package_tools; need_podman; need_python
-      need_programs ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
+      need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
       unpack_servers haproxy prometheus
       ;;
     bench)

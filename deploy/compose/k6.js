@@ -21,7 +21,7 @@ export const options = {
   },
   // A client between two reads needs no connection, and the proxy takes 1,000.
   noConnectionReuse: true,
-  thresholds: { checks: ["rate==1"] },
+  thresholds: { checks: ["rate==1"], dropped_iterations: ["count==0"] },
 };
 
 export default function () {
