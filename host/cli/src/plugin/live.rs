@@ -156,9 +156,10 @@ fn component(file: &Path) -> Result<Vec<u8>, Failure> {
     // A pipe or a device has no length that could be checked first.
     let read = File::open(file).and_then(|open| open.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.with_context(unreadable)? as u64 > FILE_BYTES_MAX {
-        let large = units::bytes(FILE_BYTES_MAX);
+        let length = std::fs::metadata(file).map(|found| found.len()).ok().filter(|length| *length > FILE_BYTES_MAX);
+        let large = length.map_or_else(|| format!("more than {}", units::bytes(FILE_BYTES_MAX)), units::bytes);
         return Err(Failure::Usage(format!(
-            "{} has more than {large}, too much for a component; name the file that `mks plugin build` wrote",
+            "{} has {large}, too much for a component; name the file that `mks plugin build` wrote",
             file.display()
         )));
     }
