@@ -36,6 +36,7 @@ mod plugin_figures;
 mod plugins;
 mod plugins_life;
 mod process;
+mod pods;
 mod purging;
 mod queries;
 mod query_figures;

@@ -129,18 +129,20 @@ async fn start(
         return Ok(());
     };
     // Only now: other nodes would wait for a port that is open and does not answer.
-    let peer = bind("other nodes", listen.peer).await?;
+    let peer = Arc::new(bind("other nodes", listen.peer).await?);
     let peer_address = peer.local_addr()?;
     let gossip = UdpSocket::bind(peer_address).map_err(|error| taken("gossip (UDP)", peer_address, error))?;
     let addresses = listen.advertised(client_address, peer_address, http_address);
     lifecycle.opened.get_or_init(|| opened.clone());
     supervisor.tell(News::Started);
     let log_store = Arc::new(PatientStore::new(Arc::clone(&opened.store)));
+    let wire = PeerWire::new(trust.clone()).beside(&peer);
     let log = tokio::select! {
-        log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, trust)) => log?,
+        log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, wire)) => log?,
         broke = front.broke() => return broke,
         _ = stopped.wait_for(|stop| *stop) => return Ok(()),
     };
+    let peer = Arc::into_inner(peer).expect("only the start of the log borrows the port");
     log_store.set_waiting(true);
     front.log_runs(Arc::clone(&log) as _);
     tracing::info!(
@@ -159,15 +161,15 @@ fn taken(whom: &str, address: SocketAddr, error: std::io::Error) -> anyhow::Erro
     anyhow::Error::new(error).context(format!("can't listen for {whom} on {address}: {hint}"))
 }
 
-fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, trust: &Trust) -> RaftOptions {
+fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, wire: PeerWire) -> RaftOptions {
     RaftOptions {
         node: config.node.id,
         store,
-        wire: Arc::new(PeerWire::new(trust.clone())),
+        wire: Arc::new(wire),
         addresses: addresses.clone(),
         zone: config.node.zone.clone(),
         weight: config.node.weight,
-        bootstrap: config.cluster.bootstrap,
+        bootstrap: config.bootstraps(),
         join: config.cluster.join.clone(),
         partition_bits: config.cluster.partition_bits,
         expect: config.cluster.expect,

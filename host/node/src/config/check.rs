@@ -100,6 +100,10 @@ impl Config {
                 "and cluster.key_file are both set; keep one of them".into(),
             ));
         }
+        if cluster.bootstrap && cluster.bootstrap_node.0 != 0 {
+            let reason = "and cluster.bootstrap are both set; keep one of them";
+            out.push((&["cluster.bootstrap_node", "cluster.bootstrap"], reason.into()));
+        }
         for address in &cluster.join {
             if let Err(reason) = host_port(address) {
                 out.push((&["cluster.join"], reason));

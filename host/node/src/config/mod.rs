@@ -63,6 +63,14 @@ pub struct Config {
     pub traces: Traces,
 }
 
+impl Config {
+    /// Whether this node creates a cluster if its data directory is empty.
+    #[must_use]
+    pub fn bootstraps(&self) -> bool {
+        self.cluster.bootstrap || self.cluster.bootstrap_node == self.node.id && self.node.id.0 != 0
+    }
+}
+
 /// `[node]`
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -174,6 +182,8 @@ pub struct Cluster {
     pub second_key_file: Option<PathBuf>,
     /// Found a new cluster if the data directory is empty. On exactly one node.
     pub bootstrap: bool,
+    /// The node with this number acts as if it had `bootstrap`, so all nodes can share their settings. Zero: none.
+    pub bootstrap_node: NodeId,
     /// Peer addresses (`host:port`) of some members; any one that answers will do. Beside `bootstrap`: who is asked
     /// first whether there is a cluster already, as this node may have lost its disk.
     pub join: Vec<String>,
@@ -208,6 +218,7 @@ impl Default for Cluster {
             key: None,
             second_key_file: None,
             bootstrap: false,
+            bootstrap_node: NodeId(0),
             join: Vec::new(),
             expect: 1,
             partition_bits: 8,

@@ -174,7 +174,7 @@ impl Config {
         }
         match ClusterKey::read(&self.node.data_dir.join(OWN_KEY_FILE)) {
             Err(KeyError::Io { error, .. }) if error.kind() == io::ErrorKind::NotFound => {
-                if self.cluster.bootstrap {
+                if self.bootstraps() {
                     Ok(None)
                 } else {
                     Err(KeyError::Missing)

@@ -39,6 +39,8 @@ pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError>
                 Heard::Cluster(0) => silent.retain(|other| *other != address),
                 Heard::Cluster(cluster) => return Err(StartError::AlreadyFounded { address, cluster }),
                 Heard::Refused(reason) => return Err(StartError::NotTold { address, reason }),
+                // This node does not answer yet, and `join` may have it under another name.
+                Heard::Silence(_) if options.wire.is_own(&address).await => silent.retain(|other| *other != address),
                 Heard::Silence(reason) => why = reason,
             }
         }

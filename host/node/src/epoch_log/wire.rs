@@ -56,6 +56,11 @@ pub trait Wire: Send + Sync + 'static {
         body: Vec<u8>,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
+
+    /// Whether the address leads to this node itself. Only known before the log has started.
+    fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// Why a call has no answer.

@@ -8,6 +8,7 @@ pub mod convert;
 pub mod forward;
 mod dial;
 mod link;
+mod own_port;
 mod server;
 mod trust;
 mod wire;

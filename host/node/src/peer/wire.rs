@@ -1,7 +1,7 @@
 //! Control calls to other nodes, one channel for each address.
 
-use super::Trust;
 use super::dial::{Dialed, reason};
+use super::{Trust, own_port};
 use crate::epoch_log::{Kind, Wire, WireError};
 use crate::handle::Reports;
 use crate::plugins::Source;
@@ -11,8 +11,9 @@ use mks_logic::port::ResolverHash;
 use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, NodeReport};
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
+use tokio::net::TcpListener;
 use tonic::Code;
 
 /// How long a piece of a component may take.
@@ -27,13 +28,20 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, Dialed>>,
+    /// This node's peer port, until the node serves it.
+    own_port: Weak<TcpListener>,
 }
 
 impl PeerWire {
     /// A wire of a node that holds the cluster key.
     #[must_use]
     pub fn new(trust: Trust) -> Self {
-        Self { trust, channels: Mutex::new(BTreeMap::new()) }
+        Self { trust, channels: Mutex::new(BTreeMap::new()), own_port: Weak::new() }
+    }
+
+    /// The same, and it recognises the addresses of this port.
+    pub(crate) fn beside(self, own_port: &Arc<TcpListener>) -> Self {
+        Self { own_port: Arc::downgrade(own_port), ..self }
     }
 
     fn channel(&self, address: &str) -> Result<Dialed, WireError> {
@@ -55,6 +63,13 @@ impl PeerWire {
 }
 
 impl Wire for PeerWire {
+    fn is_own<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(port) = self.own_port.upgrade() else { return false };
+            own_port::leads_to(&port, address).await
+        })
+    }
+
     fn call<'a>(
         &'a self,
         address: &'a str,

@@ -1,0 +1,50 @@
+//! Whether an address leads to this node's own peer port, under any name and through any address translation.
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+const WAIT: Duration = Duration::from_secs(1);
+
+/// Sends random bytes to the address, and looks for them at the port. Only for a port that is not served yet: it closes
+/// the connections that wait there, and other nodes connect again.
+pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
+    matches!(tokio::time::timeout(WAIT, probe(port, address)).await, Ok(Ok(())))
+}
+
+async fn probe(port: &TcpListener, address: &str) -> io::Result<()> {
+    use rand::TryRng as _;
+    let mut mark = [0; 16];
+    rand::rngs::SysRng.try_fill_bytes(&mut mark).map_err(io::Error::other)?;
+    let mut sent = TcpStream::connect(address).await?;
+    sent.write_all(&mark).await?;
+    let mut arrivals = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = port.accept() => arrivals.push(begins_with(accepted?.0, mark)),
+            Some(is_own) = arrivals.next() => if is_own { return Ok(()) },
+        }
+    }
+}
+
+async fn begins_with(mut stream: TcpStream, mark: [u8; 16]) -> bool {
+    let mut first = [0; 16];
+    stream.read_exact(&mut first).await.is_ok() && first == mark
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_is_known_under_another_name_and_a_silent_one_is_not_taken_for_it() {
+        let (own, other) =
+            (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let _another_node = TcpStream::connect(own.local_addr().unwrap()).await.unwrap();
+        let name = |port: &TcpListener| format!("localhost:{}", port.local_addr().unwrap().port());
+        assert!(leads_to(&own, &name(&own)).await);
+        assert!(!leads_to(&own, &name(&other)).await);
+    }
+}
