@@ -25,6 +25,8 @@ pub struct Lifecycle {
     pub copying: ArcSwapOption<String>,
     /// Records that were read to compute the digests.
     pub digested: AtomicU64,
+    /// The node has handed over all its data, and leaves when load balancers have noticed that.
+    pub has_handed_over: AtomicBool,
     runs: AtomicBool,
     drains: AtomicBool,
 }

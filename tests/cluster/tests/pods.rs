@@ -1,6 +1,6 @@
 //! Nodes as Kubernetes runs them: from one template, and behind a Service that follows `/ready`.
 
-use mks_tests_cluster::{Cluster, NodeSetup};
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, curl, mks_at};
 
 #[test]
 fn nodes_with_the_same_settings_form_one_cluster_although_the_first_joins_itself_under_another_name() {
@@ -13,4 +13,20 @@ fn nodes_with_the_same_settings_form_one_cluster_although_the_first_joins_itself
         node.start();
     }
     cluster.wait_ready();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_leaves_serves_on_while_it_is_no_longer_ready() {
+    let mut cluster = Cluster::of(3);
+    cluster.add(4, &NodeSetup::joiner(&[1])).set_arguments(&["--set=node.drain_ms=600000"]);
+    cluster.node_mut(4).start();
+    cluster.wait_ready();
+    let first = cluster.node(1).client_address().to_string();
+    let mks = |arguments: &[&str]| assert_eq!(mks_at(&first, arguments).status, 0, "{arguments:?}");
+    mks(&["node", "leave", "4"]);
+    let drains = async |cluster: &Cluster| curl(&[&cluster.node(4).url("/ready")]).text().contains("is leaving");
+    cluster.eventually("node 4 drains", drains).await;
+    cluster.node(4).client().put_text("key", "served").await.unwrap();
+    mks(&["node", "accept", "4"]);
+    cluster.eventually("it is ready when it stays", async |cluster| cluster.node(4).is_ready()).await;
 }

@@ -6,12 +6,13 @@
 
 mod front;
 mod memory;
+mod proposals;
 mod reload;
 mod signals;
 mod storage;
 mod supervisor;
 
-use crate::clock::{NodeClock, wall_ms};
+use crate::clock::NodeClock;
 use crate::config::{Config, JoinPolicy};
 use crate::disk::{Disk, DiskParts, SharedDigests};
 use crate::epoch_log::storage::PatientStore;
@@ -32,7 +33,7 @@ use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use front::{Asked, Basics, Front};
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Addresses, Entry, LEVEL, Refusal, State};
+use mks_logic::cluster::{Addresses, LEVEL, Refusal, State};
 use mks_logic::digest::DigestTable;
 use mks_logic::id::{Key, NodeId};
 use mks_logic::node::{Node, NodeOptions};
@@ -328,7 +329,7 @@ impl Booted {
             operators: asked.operators,
             events: event_queue,
             states: self.log.watch(),
-            proposals: proposals(Arc::clone(&self.log), me),
+            proposals: proposals::start(Arc::clone(&self.log), &self.config, Arc::clone(&handle.lifecycle)),
             gossip,
             datagrams,
             state: Arc::clone(&handle.state),
@@ -414,20 +415,4 @@ impl ControlPlane for Control {
     fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move { self.0.serve(&from.to_string(), kind, body).await.map_err(|error| error.to_string()) })
     }
-}
-
-/// Entries of the epoch log that the logic wants and that wait for a leader.
-const PROPOSALS_MAX: usize = 16;
-
-/// Hands on to the epoch log what the logic wants in it, one after the other. What fails is asked for again.
-fn proposals(log: Arc<RaftLog>, me: NodeId) -> mpsc::Sender<Entry> {
-    let (proposals, mut queue) = mpsc::channel::<Entry>(PROPOSALS_MAX);
-    tokio::spawn(async move {
-        while let Some(entry) = queue.recv().await {
-            if let Err(error) = log.propose(entry.signed(me.to_string(), wall_ms())).await {
-                tracing::debug!(%error, "the epoch log did not accept a report about the partitions of this node");
-            }
-        }
-    });
-    proposals
 }

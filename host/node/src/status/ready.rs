@@ -3,6 +3,7 @@
 use super::nodes::SHOW_CLOCK;
 use crate::handle::Handle;
 use crate::warning::{Code, SHOW_LOG, Warning};
+use mks_logic::cluster::Standing;
 use std::sync::atomic::Ordering;
 
 /// Why load balancers should send this node no requests. `None`: it is ready.
@@ -12,6 +13,10 @@ pub fn not_ready(handle: &Handle) -> Option<Warning> {
     let see_log = |code: Code, text: &str| Some(code.warn_on(handle.node, text, SHOW_LOG));
     if lifecycle.drains() {
         return see_log(Code::Stopping, "this node is stopping; it serves requests until node.drain_ms has passed");
+    }
+    let stays = state.members.get(&handle.node).is_some_and(|member| member.standing != Standing::Leaving);
+    if lifecycle.has_handed_over.load(Ordering::Relaxed) && !stays {
+        return see_log(Code::Stopping, "this node is leaving; it serves requests until node.drain_ms has passed");
     }
     if lifecycle.opened.get().is_none() {
         let copying = lifecycle.copying.load();

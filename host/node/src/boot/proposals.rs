@@ -1,0 +1,36 @@
+//! Passes the entries that the logic proposes to the epoch log, one after the other. The logic repeats what fails.
+
+use crate::clock::wall_ms;
+use crate::config::Config;
+use crate::epoch_log::{EpochLog as _, RaftLog};
+use crate::lifecycle::Lifecycle;
+use mks_logic::cluster::{Entry, Standing};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// Entries that wait for a leader.
+const WAITING_MAX: usize = 16;
+
+pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle>) -> mpsc::Sender<Entry> {
+    let (me, drain) = (config.node.id, Duration::from_millis(config.node.drain_ms));
+    let (proposals, mut queue) = mpsc::channel::<Entry>(WAITING_MAX);
+    tokio::spawn(async move {
+        let mut drains_since = None;
+        while let Some(entry) = queue.recv().await {
+            let standing = log.watch().borrow().members.get(&me).map(|member| member.standing);
+            drains_since = drains_since.filter(|_| standing == Some(Standing::Leaving));
+            // A node can't serve once it has left, so it drains before.
+            let waits = matches!(entry, Entry::Left { .. })
+                && !drain.is_zero()
+                && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;
+            lifecycle.has_handed_over.store(drains_since.is_some(), Ordering::Relaxed);
+            if !waits && let Err(error) = log.propose(entry.signed(me.to_string(), wall_ms())).await {
+                tracing::debug!(%error, "the epoch log did not accept a report about the partitions of this node");
+            }
+        }
+    });
+    proposals
+}
