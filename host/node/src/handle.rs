@@ -187,6 +187,8 @@ pub struct Site {
     pub data_dir: PathBuf,
     /// See `cluster.start_command`.
     pub start_command: String,
+    /// See `cluster.inspect_command`.
+    pub inspect_command: String,
     /// See `node.memory_bytes_max`.
     pub memory_bytes_max: Option<u64>,
 }

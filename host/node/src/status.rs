@@ -36,5 +36,19 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(waits(handle, &state));
     warnings.extend(seals::stuck(handle, &state));
     warnings.sort_by_key(|warning| Reverse(warning.severity));
-    warnings
+    warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
+}
+
+/// Where operators can't log in to a node's machine, one command of theirs replaces all that would run there.
+fn for_site(handle: &Handle, warning: Warning) -> Warning {
+    let command = &handle.site.inspect_command;
+    if warning.machine == 0 || command.is_empty() {
+        return warning;
+    }
+    Warning {
+        command: command.replace("{node}", &warning.machine.to_string()),
+        machine: 0,
+        steps: Vec::new(),
+        ..warning
+    }
 }

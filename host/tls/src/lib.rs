@@ -4,6 +4,8 @@
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
+mod access;
+
 mod error;
 
 mod certificate;
@@ -18,6 +20,7 @@ mod client;
 
 mod node;
 
+pub use access::{explain_unreadable, remedy_for_open_key};
 pub use authority::{Authority, Issued, Validity};
 pub use certificate::{Certificate, KeyId, Name};
 pub use client::ClientTls;

@@ -1,5 +1,6 @@
 //! Certificates and private keys in PEM files.
 
+use crate::access::{explain_unreadable, remedy_for_open_key};
 use crate::certificate::Certificate;
 use crate::error::{Error, KEY_KINDS};
 use rustls::RootCertStore;
@@ -29,7 +30,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 fn read(path: &Path) -> Result<String, Error> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| Error::file(path, format!("can't be read: {error}")))?;
+    read.map_err(|error| Error::file(path, format!("can't be read: {}", explain_unreadable(&error))))?;
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
@@ -62,8 +63,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     let mode = path.metadata().map_or(0, |found| found.permissions().mode() & 0o777);
     // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
     if mode & 0o007 != 0 {
-        let problem =
-            format!("is a key that other users can read (mode {mode:03o}); run: chmod 600 {}", path.display());
+        let problem = format!("is a key that other users can read (mode {mode:03o}); {}", remedy_for_open_key(path));
         return Err(Error::file(path, problem));
     }
     Ok(key)

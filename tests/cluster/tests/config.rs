@@ -20,6 +20,10 @@ fn a_key_that_others_could_read_is_refused() {
     let log = cluster.stranger(1, "open", &NodeSetup::founder(1)).start_refused();
     assert!(log.contains("chmod 600"), "the message says what to do:\n{log}");
 
+    let mut pod = cluster.stranger(1, "pod", &NodeSetup::founder(1));
+    pod.set_wrapper(&["KUBERNETES_SERVICE_HOST=127.0.0.1"]);
+    assert!(pod.start_refused().contains("defaultMode: 0440"));
+
     std::fs::remove_file(cluster.key_path()).unwrap();
     let log = cluster.stranger(2, "absent", &NodeSetup::founder(1)).start_refused();
     assert!(log.contains("cluster.key"), "the message names the file:\n{log}");

@@ -107,6 +107,7 @@ impl Front {
             site: Arc::new(Site {
                 data_dir: std::path::absolute(&config.node.data_dir).unwrap_or_default(),
                 start_command: config.cluster.start_command.clone(),
+                inspect_command: config.cluster.inspect_command.clone(),
                 memory_bytes_max: budget.limit,
             }),
             reports: Arc::new(PeerWire::new(trust.clone())),

@@ -38,7 +38,9 @@ impl Config {
     fn check_node(&self, out: &mut Vec<Complaint>) {
         let node = &self.node;
         if node.id.0 == 0 {
-            out.push((&["node.id"], "is missing; give this node a unique number, 1 or higher (--id 1)".into()));
+            let reason = "is missing or 0; give this node a unique number, 1 or higher (--id 1). In a StatefulSet, set \
+                          `ordinals: {start: 1}`";
+            out.push((&["node.id"], reason.into()));
         }
         if node.data_dir.as_os_str().is_empty() {
             out.push((&["node.data_dir"], "is missing; set the data directory of this node (--data-dir PATH)".into()));

@@ -198,6 +198,8 @@ pub struct Cluster {
     pub join_policy: JoinPolicy,
     /// The command that warnings suggest for a node that is down. `{node}` stands for its number.
     pub start_command: String,
+    /// The command that warnings suggest in place of those for a node's machine. Empty: none.
+    pub inspect_command: String,
 }
 
 /// `cluster.join_policy`
@@ -225,6 +227,7 @@ impl Default for Cluster {
             epoch_period_s: 900,
             join_policy: JoinPolicy::Accept,
             start_command: "systemctl start mks".to_owned(),
+            inspect_command: String::new(),
         }
     }
 }

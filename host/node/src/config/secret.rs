@@ -4,6 +4,7 @@
 use super::Config;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use mks_tls::{explain_unreadable, remedy_for_open_key};
 use serde::Deserialize;
 use std::fmt;
 use std::fs::OpenOptions;
@@ -37,7 +38,7 @@ pub enum KeyError {
     )]
     Missing,
     /// Others could read it.
-    #[error("other users can read the key file {0} (mode {mode:03o}); run: chmod 600 {0}", .path.display())]
+    #[error("other users can read the key file {} (mode {mode:03o}); {}", .path.display(), remedy_for_open_key(.path))]
     Open {
         /// Which file.
         path: PathBuf,
@@ -53,7 +54,7 @@ pub enum KeyError {
         problem: String,
     },
     /// The file system said no.
-    #[error("can't read the key file {}: {error}", .path.display())]
+    #[error("can't read the key file {}: {}", .path.display(), explain_unreadable(.error))]
     Io {
         /// Which file.
         path: PathBuf,

@@ -1,6 +1,6 @@
 //! The warnings of all nodes in one list.
 
-use super::{not_ready, warnings};
+use super::{for_site, not_ready, warnings};
 use crate::handle::Handle;
 use crate::metrics::resident_bytes;
 use crate::warning::{Code, SHOW_LOG, Scope, Warning};
@@ -41,7 +41,7 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     while let Some((node, answer)) = answers.next().await {
         match answer {
             Ok(report) => nodes.push(report),
-            Err(reason) => add(&mut findings, me, no_report(node, &reason)),
+            Err(reason) => add(&mut findings, me, for_site(handle, no_report(node, &reason))),
         }
     }
     nodes.sort_by_key(|report| report.node);

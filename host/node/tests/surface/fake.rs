@@ -150,7 +150,7 @@ impl FakeNode {
             site: Arc::new(Site {
                 data_dir: "/my disk".into(),
                 start_command: "start {node}".into(),
-                memory_bytes_max: None,
+                ..Site::default()
             }),
             reports: Arc::new(OtherNodes),
             tracer: None,

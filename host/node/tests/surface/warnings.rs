@@ -208,3 +208,10 @@ async fn a_user_without_the_right_to_observe_learns_that_warnings_are_hidden() {
     let status = ask_with(&guarded.node, "GET", "/v1/admin/status", &header, b"").await.json();
     assert!(has(&status["warning_details"], Code::Hidden) && !has(&status["warning_details"], Code::NodeDown));
 }
+
+#[tokio::test]
+async fn in_a_pod_no_warning_sends_its_reader_to_a_machine() {
+    let site = Arc::new(Site { inspect_command: "kubectl describe pod store-{node}-0".into(), ..Site::default() });
+    let text = mks(&FakeNode::start_with(|handle| handle.site = site).await, &["status"]).await.text();
+    assert!(text.contains("  run: kubectl describe pod store-3-0\n") && !text.contains("on the machine"), "{text}");
+}
