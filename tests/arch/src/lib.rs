@@ -14,7 +14,7 @@ mod words;
 /// Longest source file; beyond it there are two ideas in it.
 const FILE_LINES_MAX: usize = 600;
 /// Rooms and ours that each may depend on, as the map says.
-const EDGES: [(&str, &[&str]); 12] = [
+const EDGES: [(&str, &[&str]); 13] = [
     ("host/logic", &[]),
     ("host/store", &["mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
@@ -27,6 +27,7 @@ const EDGES: [(&str, &[&str]); 12] = [
         "host/cli",
         &["mks-bench", "mks-client", "mks-logic", "mks-node", "mks-proto", "mks-sandbox", "mks-store", "mks-tls"],
     ),
+    ("operator", &["mks-client", "mks-tls"]),
     ("guest-sdk", &["mks-laws"]),
     ("guest-sdk/bindgen", &[]),
     ("guest-sdk/laws", &[]),
@@ -34,13 +35,15 @@ const EDGES: [(&str, &[&str]); 12] = [
 /// What plugins may use beside the SDK: code that computes, and asks nobody for anything.
 const PLUGIN_CRATES: [&str; 4] = ["blake3", "chacha20poly1305", "lz4_flex", "xxhash-rust"];
 /// Crates that are heavy or hard to replace, and the only rooms that may name them.
-const DOORS: [(&str, &[&str]); 10] = [
+const DOORS: [(&str, &[&str]); 12] = [
     ("wasmtime", &["host/sandbox"]),
     ("fjall", &["host/store"]),
     ("rocksdb", &["host/store"]),
     ("tonic", &["host/node", "host/client", "host/bench", "host/cli", "proto", "tests/cluster"]),
     ("openraft", &["host/node"]),
-    ("axum", &["host/node"]),
+    ("axum", &["host/node", "operator"]),
+    ("kube", &["operator"]),
+    ("k8s-openapi", &["operator"]),
     ("rustls", &["host/tls"]),
     ("rcgen", &["host/tls"]),
     ("argon2", &["host/node"]),
@@ -58,7 +61,7 @@ fn read(path: &Path) -> String {
 
 /// Directories with a Cargo.toml, relative to the root.
 fn crates() -> Vec<String> {
-    let mut found = vec!["guest-sdk".to_owned(), "proto".to_owned()];
+    let mut found = vec!["guest-sdk".to_owned(), "operator".to_owned(), "proto".to_owned()];
     for parent in ["guest-sdk", "host", "plugins", "tests"] {
         for entry in std::fs::read_dir(root().join(parent)).expect("the room exists").flatten() {
             if entry.path().join("Cargo.toml").is_file() {

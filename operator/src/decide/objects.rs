@@ -1,0 +1,118 @@
+//! Rules about Secrets, volumes, Services and `StatefulSet`s.
+
+use super::{Action, Decision, Phase, nodes};
+use crate::resource::{Number, Security, Spec};
+use crate::seen::{Freshness, Secret, Seen, Stage, Standing};
+
+/// With fewer nodes, a budget of one would not protect a quorum.
+const BUDGET_NODES_MIN: usize = 3;
+
+pub(super) fn pause(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    if spec.paused {
+        return Some(Phase::Paused.says("the operator changes nothing while `paused` is set"));
+    }
+    seen.invalid.as_ref().map(|reason| Phase::InvalidSpec.says(format!("{reason}. Nothing was changed")))
+}
+
+pub(super) fn suspend(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let actions = seen.pods.keys().copied().map(Action::Stop).collect();
+    spec.suspended
+        .then(|| Decision { actions, ..Phase::Suspended.says("all nodes are stopped, and their volumes stay") })
+}
+
+/// With a new key or CA, restarted nodes could not reach the others, and node 1 might found a second cluster.
+pub(super) fn keep_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let needed = [Some((Secret::Key, "key")), (spec.security == Security::Managed).then_some((Secret::Ca, "ca"))];
+    let (secret, suffix) = needed.into_iter().flatten().find(|(secret, _)| !seen.secrets.contains_key(secret))?;
+    if seen.was_founded() {
+        let message = format!("the Secret NAME-{suffix} is missing, and the store has data. Restore the Secret");
+        return Some(Phase::KeyLost.says(message));
+    }
+    Phase::Forming.does("creating the keys", [Action::Issue(secret)])
+}
+
+pub(super) fn keep_data(_: &Spec, seen: &Seen) -> Option<Decision> {
+    let again = "To begin with an empty store, delete this resource and all its volumes, then apply it again";
+    if let (Some(ours), Some(cluster)) = (&seen.cluster_id, &seen.cluster)
+        && *ours != cluster.id
+    {
+        return Some(
+            Phase::DataLost.says(format!("the nodes belong to cluster {}, not to {ours}. {again}", cluster.id)),
+        );
+    }
+    let has_none = seen.was_founded() && seen.volumes_in(&[Stage::Member]).next().is_none();
+    has_none.then(|| Phase::DataLost.says(format!("all volumes with data are gone. Restore them. {again}")))
+}
+
+/// All volumes exist before one is used. So a missing volume beside a used one is lost, and is never created again.
+pub(super) fn found(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let missing = (1..=spec.size as Number).filter(|number| !seen.was_founded() && !seen.volumes.contains_key(number));
+    let created = missing.map(|number| Action::CreateVolume(number, Stage::Prepared));
+    let marked = seen.volumes_in(&[Stage::Prepared]).map(|number| Action::Mark(number, Stage::Member));
+    Phase::Forming.does("creating the volumes", created).or_else(|| Phase::Forming.does("creating the nodes", marked))
+}
+
+/// The mark comes first: without it, the node would be started again while no other node answers.
+pub(super) fn retire(_: &Spec, seen: &Seen) -> Option<Decision> {
+    let is_removed = |number: &Number| seen.cluster.as_ref().is_some_and(|cluster| cluster.removed.contains(number));
+    let is_over = |number: &Number| match seen.volumes.get(number) {
+        Some(volume) => volume.stage == Stage::Retired,
+        None => is_removed(number),
+    };
+    let marked = seen.nodes().filter(is_removed).map(|number| Action::Mark(number, Stage::Retired));
+    let stopped = seen.pods.keys().copied().filter(is_over).map(Action::Stop);
+    let unnamed = seen.services.iter().flatten().copied().filter(is_over).map(Action::DeleteService);
+    Phase::Scaling.does("stopping nodes that have left; their volumes stay", marked.chain(stopped).chain(unnamed))
+}
+
+/// It goes on while a store waits for its user.
+pub(super) fn renew(_: &Spec, seen: &Seen) -> Option<Decision> {
+    let (secret, _) = seen.secrets.iter().find(|(_, freshness)| **freshness == Freshness::Due)?;
+    Phase::Updating.does("renewing certificates", [Action::Issue(*secret)])
+}
+
+/// An empty volume under an old number would not be admitted, and only the user knows whether the disk can come back.
+pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let members = seen.cluster.iter().flat_map(|cluster| &cluster.members);
+    let holders = members.filter(|(_, member)| member.standing != Standing::Dead).map(|(number, _)| number);
+    let is_lost = |number: &Number| !seen.volumes.contains_key(number) && !spec.lost.contains(number);
+    let mut lost: Vec<_> = seen.pods.keys().chain(holders).copied().filter(is_lost).collect();
+    lost.sort_unstable();
+    lost.dedup();
+    let message = format!(
+        "the volume of {} is gone. Restore it, or add the number to `lost`: then a new node gets its data from the \
+         other copies",
+        nodes(&lost)
+    );
+    (!lost.is_empty()).then(|| Phase::DiskLost.says(message))
+}
+
+/// Services come before pods, so no node asks DNS for a name that does not exist yet.
+pub(super) fn complete(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
+    let users = [Some(Secret::Admin), (spec.security == Security::Managed).then_some(Secret::Monitor)];
+    let needed = users.into_iter().flatten().chain(seen.nodes().map(Secret::Node));
+    let missing: Vec<_> =
+        needed.filter(|secret| spec.security != Security::None && !seen.secrets.contains_key(secret)).collect();
+    if let (Security::External, Some(secret)) = (spec.security, missing.first()) {
+        let (name, uri) = match secret {
+            Secret::Node(number) => (format!("node-{number}"), format!("mks:node:{number}")),
+            _ => ("admin".to_owned(), "mks:user:admin".to_owned()),
+        };
+        let message = format!("create the Secret NAME-{name} with tls.crt, tls.key and ca.crt, for the URI {uri}");
+        return Some(Phase::SecretMissing.says(message));
+    }
+    let services = [None].into_iter().chain(seen.nodes().map(Some)).filter(|service| !seen.services.contains(service));
+    let wants_budget = seen.nodes().count().max(spec.size) >= BUDGET_NODES_MIN;
+    let budget = (wants_budget != seen.has_budget).then_some(Action::SetBudget(wants_budget));
+    let started = seen.nodes().filter(|number| !seen.pods.contains_key(number) && !spec.lost.contains(number));
+    let recorded = seen.nodes().next_back().filter(|last| *last > seen.highest).map(Action::Record);
+    let actions =
+        recorded.into_iter().chain(missing.into_iter().map(Action::Issue)).chain(services.map(Action::CreateService));
+    phase.does("creating pods, Services and certificates", actions.chain(budget).chain(started.map(Action::Start)))
+}
+
+pub(super) fn expand(_: &Spec, seen: &Seen) -> Option<Decision> {
+    let small = seen.nodes().filter(|number| seen.volumes[number].is_small);
+    Phase::Updating.does("expanding the volumes", small.map(Action::Expand))
+}

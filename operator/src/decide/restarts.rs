@@ -1,0 +1,48 @@
+//! Rules that give pods a new template. A node that serves is restarted only while all others serve.
+
+use super::{Action, Decision, Phase};
+use crate::resource::{Number, Spec};
+use crate::seen::{Cluster, Health, Pod, Seen};
+
+/// A node that does not serve gets the new template at once, or a corrected typo would never reach it. But the typo may
+/// be in the new template. So a node that may come back keeps its own until all pods with the new one run.
+pub(super) fn repair(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let mut updated = wanted(spec, seen).filter(|(_, pod)| pod.revision == seen.revision);
+    let is_safe = updated.all(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
+    let failing = outdated(spec, seen).find(|(_, pod)| matches!(pod.health, Health::Failing(_)));
+    let (number, _) =
+        failing.or_else(|| outdated(spec, seen).find(|(_, pod)| is_safe && pod.health != Health::Ready))?;
+    Phase::Restarting.does(format!("updating node {number}, which does not serve"), [Action::Restart(number)])
+}
+
+/// The leader of the epoch log is last, so a rollout causes one election.
+pub(super) fn roll(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
+    let (number, _) = outdated(spec, seen).max_by_key(|(number, _)| (cluster.leader != Some(*number), *number))?;
+    let all_serve = wanted(spec, seen).all(|(_, pod)| pod.health == Health::Ready);
+    if !all_serve || !cluster.is_calm {
+        let message = format!("node {number} restarts when all nodes serve and have caught up");
+        return failing(seen).or_else(|| Some(Phase::Restarting.says(message)));
+    }
+    Phase::Restarting.does(format!("restarting node {number}"), [Action::Restart(number)])
+}
+
+/// The reason of the first pod that can't start.
+pub(super) fn failing(seen: &Seen) -> Option<Decision> {
+    seen.pods.iter().find_map(|(number, pod)| match &pod.health {
+        Health::Pending(reason) | Health::Failing(reason) if seen.volumes.contains_key(number) => {
+            Some(Phase::NodeFails.says(format!("node {number} does not start: {reason}")))
+        }
+        _ => None,
+    })
+}
+
+/// The pods of nodes that are not lost.
+fn wanted<'a>(spec: &'a Spec, seen: &'a Seen) -> impl Iterator<Item = (Number, &'a Pod)> {
+    seen.nodes()
+        .filter(|number| !spec.lost.contains(number))
+        .filter_map(|number| Some((number, seen.pods.get(&number)?)))
+}
+
+fn outdated<'a>(spec: &'a Spec, seen: &'a Seen) -> impl Iterator<Item = (Number, &'a Pod)> {
+    wanted(spec, seen).filter(|(_, pod)| pod.revision != seen.revision)
+}

@@ -1,0 +1,137 @@
+//! Random histories of faults and edits. [`World::act`] checks each action, and each history must end as its spec says.
+
+use super::world::{TYPO, World};
+use crate::decide::{Phase, next};
+use crate::resource::Number;
+use crate::seen::{Cluster, Health, Seen, Stage, Standing};
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+
+const HISTORIES: u64 = 10_000;
+const STEPS: usize = 100;
+/// Rounds without faults after which the operator must have finished.
+const ROUNDS_MAX: usize = 200;
+
+/// A deliberate bug: it falsifies what the operator has read.
+type Bug = fn(&mut Seen, &World);
+
+struct History {
+    bug: Bug,
+    world: World,
+    random: ChaCha8Rng,
+    /// Earlier answers. A node that was cut off gives one of them.
+    answers: Vec<Cluster>,
+    /// The node whose volume is gone, until it is replaced.
+    lost: Option<Number>,
+}
+
+impl History {
+    /// One pass of the operator. With faults, it may get an old answer, and may be killed after any action.
+    fn pass(&mut self, has_faults: bool) -> Phase {
+        let mut cluster = self.world.answer();
+        self.answers.extend(cluster.clone());
+        if has_faults && self.random.random_ratio(1, 4) {
+            cluster = self.answers.choose(&mut self.random).cloned();
+        }
+        let mut seen = Seen { cluster, ..self.world.objects.clone() };
+        (self.bug)(&mut seen, &self.world);
+        let decision = next(&self.world.spec, &seen);
+        for action in &decision.actions {
+            if has_faults && self.random.random_ratio(1, 8) || !self.world.act(action) {
+                return decision.phase;
+            }
+        }
+        self.world.objects.cluster_id = seen.cluster_id.or(seen.cluster.map(|cluster| cluster.id));
+        decision.phase
+    }
+
+    fn advance(&mut self, share: u32) {
+        for number in self.world.objects.pods.keys().copied().collect::<Vec<_>>() {
+            if self.random.random_ratio(share, 4) {
+                self.world.advance_pod(number);
+            }
+        }
+        self.world.advance_cluster();
+    }
+
+    fn disturb(&mut self) {
+        let (world, random) = (&mut self.world, &mut self.random);
+        let any_pod = world.objects.pods.keys().copied().choose(random);
+        match random.random_range(0..100) {
+            0..8 => any_pod.into_iter().for_each(|number| world.kill(number)),
+            8 => world.objects.pods.clone().into_keys().for_each(|number| world.kill(number)),
+            9..14 => world.spec.size = random.random_range(3..=7),
+            14..18 => world.objects.revision = (*["a", "b", "c", TYPO].choose(random).unwrap()).to_owned(),
+            18 => world.apply_again(),
+            19..22 => world.spec.suspended = random.random_ratio(1, 4),
+            // The store bears one lost disk at a time.
+            22..25 if self.lost.is_none_or(|number| !world.members.contains_key(&number)) => {
+                self.lost = world.members.keys().copied().choose(random);
+                if let Some(number) = self.lost {
+                    world.kill(number);
+                    world.objects.volumes.remove(&number);
+                }
+            }
+            25..35 => world.spec.lost.extend(self.lost),
+            _ => {}
+        }
+    }
+
+    /// The user corrects what the status asks for, and no further fault comes.
+    fn settle(&mut self) {
+        self.world.spec.suspended = false;
+        self.world.objects.revision = "last".into();
+        for _ in 0..ROUNDS_MAX {
+            self.advance(4);
+            match self.pass(false) {
+                Phase::Available => return,
+                Phase::DiskLost => self.world.spec.lost.extend(self.lost),
+                _ => {}
+            }
+        }
+        let seen = Seen { cluster: self.world.answer(), ..self.world.objects.clone() };
+        panic!("no end: {:?}\n{:#?}", next(&self.world.spec, &seen), self.world);
+    }
+}
+
+fn run(seed: u64, bug: Bug) {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut world = World::default();
+    world.spec.size = random.random_range(3..=5);
+    let mut history = History { bug, world, random, answers: Vec::new(), lost: None };
+    for _ in 0..STEPS {
+        history.disturb();
+        history.advance(3);
+        history.pass(true);
+    }
+    history.settle();
+    let World { spec, objects, members, .. } = history.world;
+    assert!(members.len() == spec.size && members.values().all(|standing| *standing == Standing::Up), "{members:?}");
+    assert!(members.keys().eq(objects.pods.keys()) && members.keys().copied().eq(objects.nodes()), "{objects:#?}");
+    assert!(objects.pods.values().all(|pod| pod.revision == "last"));
+}
+
+#[test]
+fn every_history_ends_without_harm() {
+    for seed in 0..HISTORIES {
+        assert!(std::panic::catch_unwind(|| run(seed, |_, _| ())).is_ok(), "with the seed {seed}");
+    }
+}
+
+#[test]
+fn each_guard_is_needed() {
+    let readiness: Bug = |seen, _| seen.pods.values_mut().for_each(|pod| pod.health = Health::Ready);
+    let stages: Bug = |seen, _| {
+        let members = seen.volumes.values_mut().filter(|volume| volume.stage == Stage::Member);
+        members.skip(1).for_each(|volume| volume.stage = Stage::New);
+    };
+    let epochs: Bug = |seen, world| {
+        if let (Some(old), Some(now)) = (&mut seen.cluster, world.answer()) {
+            old.epoch = now.epoch;
+        }
+    };
+    for (guard, bug) in [("readiness", readiness), ("stages", stages), ("epochs", epochs)] {
+        assert!((0..HISTORIES).any(|seed| std::panic::catch_unwind(|| run(seed, bug)).is_err()), "{guard}");
+    }
+}

@@ -1,0 +1,189 @@
+//! A model of what the operator acts on: volumes, pods, and the members of a cluster. It checks each action.
+
+use crate::decide::{Action, Wish};
+use crate::resource::{Number, Spec};
+use crate::seen::{Cluster, Freshness, Health, Member, Pod, Secret, Seen, Stage, Standing, Volume};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node with this revision ends at its start.
+pub(super) const TYPO: &str = "typo";
+const COPIES: usize = 3;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct World {
+    pub(super) spec: Spec,
+    /// All that Kubernetes has. Its `cluster` stays empty.
+    pub(super) objects: Seen,
+    pub(super) members: BTreeMap<Number, Standing>,
+    removed: BTreeSet<Number>,
+    founders: BTreeSet<Number>,
+    epoch: u64,
+    is_moving: bool,
+    /// Nodes that have ever been started.
+    used: BTreeSet<Number>,
+    /// Nodes that have ever owned data.
+    accepted: BTreeSet<Number>,
+}
+
+impl World {
+    fn runs(&self, number: Number) -> bool {
+        self.objects.pods.get(&number).is_some_and(|pod| matches!(pod.health, Health::Running | Health::Ready))
+    }
+
+    fn has_leader(&self) -> bool {
+        let voters: Vec<_> = self.owners().collect();
+        voters.iter().filter(|number| self.runs(**number)).count() * 2 > voters.len()
+    }
+
+    fn owners(&self) -> impl Iterator<Item = Number> {
+        self.living().filter(|number| self.accepted.contains(number))
+    }
+
+    /// The members that a move waits for.
+    fn living(&self) -> impl Iterator<Item = Number> {
+        let lives = |standing| matches!(standing, Standing::Up | Standing::Leaving);
+        self.members.iter().filter(move |(_, standing)| lives(**standing)).map(|(number, _)| *number)
+    }
+
+    /// What a node would say now.
+    pub(super) fn answer(&self) -> Option<Cluster> {
+        let first = self.owners().find(|number| self.runs(*number))?;
+        let member = |(number, standing): (&Number, &Standing)| {
+            (*number, Member { standing: *standing, is_alive: self.runs(*number), has_zone: true })
+        };
+        Some(Cluster {
+            id: "ours".into(),
+            epoch: self.epoch,
+            leader: self.has_leader().then_some(first),
+            members: self.members.iter().map(member).collect(),
+            removed: self.removed.clone(),
+            moving: self.is_moving.then(String::new),
+            copies: COPIES,
+            is_calm: self.members.keys().all(|number| self.runs(*number)),
+            ..Cluster::default()
+        })
+    }
+
+    /// One step of a pod, if it can make one.
+    pub(super) fn advance_pod(&mut self, number: Number) {
+        let Some(pod) = self.objects.pods.get(&number) else { return };
+        let health = match &pod.health {
+            _ if !self.objects.volumes.contains_key(&number) => Health::Pending("it has no volume".into()),
+            _ if pod.revision == TYPO || self.removed.contains(&number) => Health::Failing("it ends".into()),
+            Health::Starting | Health::Pending(_) | Health::Failing(_) => Health::Running,
+            Health::Running if self.has_leader() => {
+                self.epoch += u64::from(!self.members.contains_key(&number));
+                self.members.entry(number).or_insert(Standing::Joining);
+                Health::Ready
+            }
+            health => health.clone(),
+        };
+        self.objects.pods.get_mut(&number).unwrap().health = health;
+    }
+
+    /// The cluster forms, or a move ends, if all that are needed run.
+    pub(super) fn advance_cluster(&mut self) {
+        if self.members.is_empty() && !self.founders.is_empty() && self.founders.iter().all(|number| self.runs(*number))
+        {
+            self.members = self.founders.iter().map(|number| (*number, Standing::Up)).collect();
+            self.accepted.clone_from(&self.founders);
+        }
+        if self.is_moving && self.has_leader() && self.living().all(|number| self.runs(number)) {
+            let gone =
+                self.members.extract_if(.., |_, standing| matches!(standing, Standing::Leaving | Standing::Dead));
+            self.removed.extend(gone.map(|(number, _)| number));
+            (self.is_moving, self.epoch) = (false, self.epoch + 1);
+        }
+    }
+
+    /// Kills a pod. Kubernetes starts it again.
+    pub(super) fn kill(&mut self, number: Number) {
+        self.objects.pods.entry(number).and_modify(|pod| pod.health = Health::Starting);
+    }
+
+    /// Deletes the resource and applies it again. Volumes and Secrets stay.
+    pub(super) fn apply_again(&mut self) {
+        let Seen { revision, secrets, highest, volumes, .. } = std::mem::take(&mut self.objects);
+        self.objects = Seen { revision, secrets, highest, volumes, ..Seen::default() };
+    }
+
+    /// Carries out an action, and panics if it does harm. False: it was refused.
+    pub(super) fn act(&mut self, action: &Action) -> bool {
+        let objects = &mut self.objects;
+        let pod = Pod { revision: objects.revision.clone(), health: Health::Starting, zone: None };
+        match *action {
+            Action::Issue(secret) => {
+                assert!(secret != Secret::Key || self.founders.is_empty(), "a second cluster key");
+                objects.secrets.insert(secret, Freshness::Fresh);
+            }
+            Action::CreateService(service) => _ = objects.services.insert(service),
+            Action::DeleteService(number) => _ = objects.services.remove(&Some(number)),
+            Action::SetBudget(has_budget) => objects.has_budget = has_budget,
+            Action::CreateVolume(number, stage) => {
+                assert!(!self.used.contains(&number), "the number {number} is used again");
+                objects.volumes.insert(number, Volume { stage, is_small: false });
+            }
+            Action::Mark(number, stage) => return self.mark(number, stage),
+            Action::Record(number) => objects.highest = number,
+            Action::Start(number) => {
+                self.used.insert(number);
+                assert!(objects.volumes[&number].stage != Stage::Retired && objects.pods.insert(number, pod).is_none());
+            }
+            Action::Restart(number) => {
+                let is_ready =
+                    |number: &Number| objects.pods.get(number).is_some_and(|pod| pod.health == Health::Ready);
+                let others = self.members.keys().filter(|other| **other != number && !self.spec.lost.contains(other));
+                let down: Vec<_> =
+                    others.filter(|other| objects.pods.contains_key(other) && !is_ready(other)).collect();
+                assert!(!is_ready(&number) || down.is_empty(), "node {number} restarts while {down:?} do not serve");
+                objects.pods.insert(number, pod);
+            }
+            Action::Stop(number) => {
+                let lives = matches!(self.members.get(&number), Some(Standing::Up | Standing::Leaving));
+                let owns = lives && self.accepted.contains(&number);
+                let has_volume = objects.volumes.contains_key(&number);
+                assert!(!owns || !has_volume || self.spec.suspended, "node {number} is stopped, and owns data");
+                objects.pods.remove(&number);
+            }
+            Action::Change(ref wishes, epoch) => {
+                return epoch == self.epoch && self.has_leader() && wishes.iter().all(|wish| self.grant(wish));
+            }
+            Action::Expand(_) | Action::AddMonitor => unreachable!("no history asks for it"),
+        }
+        true
+    }
+
+    fn mark(&mut self, number: Number, stage: Stage) -> bool {
+        let owns = self.owners().any(|owner| owner == number);
+        assert!(stage != Stage::Retired || !owns, "the volume {number} is retired, and has data");
+        if self.founders.is_empty() {
+            self.founders = self.objects.volumes.keys().copied().collect();
+        }
+        let volume = self.objects.volumes.get_mut(&number).unwrap();
+        assert!(stage >= volume.stage, "the volume {number} goes back to {stage:?}");
+        volume.stage = stage;
+        true
+    }
+
+    fn grant(&mut self, wish: &Wish) -> bool {
+        let changed = match *wish {
+            Wish::Place(..) => vec![],
+            Wish::Accept(number) => vec![(number, Standing::Up)],
+            Wish::Leave(number) => vec![(number, Standing::Leaving)],
+            Wish::Forget(gone) | Wish::Replace { gone, .. } if self.runs(gone) => return false,
+            Wish::Forget(gone) => vec![(gone, Standing::Dead)],
+            Wish::Replace { gone, by } => vec![(gone, Standing::Dead), (by, Standing::Up)],
+        };
+        for (number, standing) in changed {
+            self.members.insert(number, standing).expect("it is a member");
+            self.accepted.extend((standing == Standing::Up).then_some(number));
+            let is_wanted =
+                standing != Standing::Dead || !self.accepted.contains(&number) || self.spec.lost.contains(&number);
+            assert!(is_wanted, "node {number} is declared dead, and is not lost");
+        }
+        let up = self.members.values().filter(|standing| **standing == Standing::Up).count();
+        assert!(up >= COPIES, "too few owners are left");
+        (self.is_moving, self.epoch) = (true, self.epoch + 1);
+        true
+    }
+}
