@@ -8,3 +8,19 @@
 pub mod resource;
 pub mod seen;
 pub mod decide;
+
+mod names;
+mod settings;
+mod pod;
+mod objects;
+
+mod store;
+mod secrets;
+mod nodes;
+mod observe;
+mod act;
+mod status;
+
+pub mod metrics;
+pub mod lease;
+pub mod control;

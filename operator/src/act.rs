@@ -1,0 +1,68 @@
+//! Carries out the actions of a decision.
+
+use crate::decide::Action;
+use crate::names::{HIGHEST, STAGE, stage_word};
+use crate::observe::Observed;
+use crate::resource::Number;
+use crate::seen::Secret;
+use crate::store::{Object, Store};
+use crate::{nodes, objects};
+use anyhow::Context as _;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{self as core, PersistentVolumeClaim, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::{DeleteParams, PostParams};
+use serde_json::{Value, json};
+
+pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> anyhow::Result<()> {
+    let (names, storage) = (&store.names, &store.resource.spec.storage);
+    let client = || observed.client.as_ref().context("no node answers");
+    match *action {
+        Action::Issue(secret) => observed.secrets.issue(store, secret).await,
+        Action::Record(number) => {
+            let fields = json!({ "metadata": { "annotations": { HIGHEST: number.to_string() } } });
+            store.patch::<core::Secret>(&names.secret(Secret::Key), fields).await
+        }
+        Action::CreateService(number) => store.create::<Service>(store.owned(objects::service(names, number))).await,
+        Action::DeleteService(number) => delete::<Service>(store, Some(number)).await,
+        Action::SetBudget(true) => store.create::<PodDisruptionBudget>(store.owned(objects::budget(names))).await,
+        Action::SetBudget(false) => delete::<PodDisruptionBudget>(store, None).await,
+        Action::CreateVolume(number, stage) => {
+            store.create::<PersistentVolumeClaim>(objects::volume(names, number, stage, storage)).await
+        }
+        Action::Mark(number, stage) => {
+            let fields = json!({ "metadata": { "labels": { STAGE: stage_word(stage) } } });
+            store.patch::<PersistentVolumeClaim>(&names.object(Some(number)), fields).await
+        }
+        Action::Expand(number) => {
+            let fields = json!({ "spec": { "resources": { "requests": { "storage": storage.size } } } });
+            store.patch::<PersistentVolumeClaim>(&names.object(Some(number)), fields).await
+        }
+        Action::Start(number) => store.create::<StatefulSet>(stateful_set(store, observed, number)).await,
+        Action::Restart(number) => {
+            let mut set: StatefulSet = serde_json::from_value(stateful_set(store, observed, number))?;
+            // The API server refuses it if the set, or the readiness of its pod, has changed since it was read.
+            set.metadata.resource_version = observed.sets[&Some(number)].metadata.resource_version.clone();
+            store.api().replace(&names.object(Some(number)), &PostParams::default(), &set).await?;
+            Ok(())
+        }
+        Action::Stop(number) => delete::<StatefulSet>(store, Some(number)).await,
+        Action::Change(ref wishes, epoch) => Ok(nodes::change(client()?, wishes, epoch).await?),
+        Action::AddMonitor => Ok(nodes::add_monitor(client()?).await?),
+    }
+}
+
+/// Whether the action failed only because the world has changed since it was read.
+pub(crate) fn is_outdated(error: &anyhow::Error) -> bool {
+    let in_kubernetes = matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.is_conflict());
+    in_kubernetes || error.downcast_ref::<mks_client::Error>().is_some_and(|error| error.reason() == "STALE_PLAN")
+}
+
+fn stateful_set(store: &Store, Observed { seen, .. }: &Observed, number: Number) -> Value {
+    store.owned(objects::stateful_set(&store.names, number, &seen.revision, &store.template().of(number, seen)))
+}
+
+async fn delete<K: Object>(store: &Store, number: Option<Number>) -> anyhow::Result<()> {
+    store.api::<K>().delete_opt(&store.names.object(number), &DeleteParams::background()).await?;
+    Ok(())
+}

@@ -1,0 +1,66 @@
+//! The program `mks-operator`.
+
+use anyhow::{Context as _, bail};
+use clap::Parser;
+use mks_operator::control::{self, Defaults};
+use mks_operator::lease::Candidate;
+use mks_operator::metrics::Metrics;
+use std::net::SocketAddr;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+/// Runs a cluster of my-key-store for each resource of the kind MyKeyStore
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Arguments {
+    /// Run only the stores of these namespaces; the default is all
+    #[arg(long, value_name = "NAME[,NAME]", value_delimiter = ',')]
+    namespaces: Vec<String>,
+    /// Image of a new store that names none
+    #[arg(long, value_name = "IMAGE", default_value = concat!("localhost/mks:", env!("CARGO_PKG_VERSION")))]
+    default_image: String,
+    /// Group that owns the volumes and Secrets of a pod. Leave it out where the platform sets one, as OpenShift does
+    #[arg(long, value_name = "ID")]
+    fs_group: Option<i64>,
+    /// Where to serve /metrics and /health
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
+    listen: SocketAddr,
+    /// Name of this replica in the Lease; no other one may have it
+    #[arg(long, env = "POD_NAME", value_name = "NAME")]
+    identity: String,
+    /// Log level: error, warn, info, debug, or directives such as info,mks_operator=debug
+    #[arg(long, default_value = "info")]
+    log_level: String,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> anyhow::Result<()> {
+    let Arguments { namespaces, default_image, fs_group, listen, identity, log_level } = Arguments::parse();
+    // The spans of kube would make each line three times as long.
+    let filter = EnvFilter::try_new(format!("kube_runtime=warn,{log_level}")).context("can't use --log-level")?;
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let client = kube::Client::try_default()
+        .await
+        .context("can't find a Kubernetes cluster; run in a pod, or set KUBECONFIG")?;
+    let listener = TcpListener::bind(listen).await.with_context(|| format!("can't listen on {listen}"))?;
+    let (metrics, mut candidate) = (Metrics::default(), Candidate::new(client.clone(), identity));
+    tokio::spawn(metrics.clone().serve(listener));
+    let lead = async {
+        candidate.win().await;
+        tracing::info!(?namespaces, "this replica has the Lease, and runs the stores");
+        metrics.leads.set(1);
+        let defaults = Defaults { image: default_image, fs_group };
+        tokio::select! {
+            () = candidate.hold() => {}
+            () = control::run(client, &namespaces, defaults, metrics) => {}
+        }
+    };
+    tokio::select! {
+        () = lead => bail!("this replica could not renew its Lease, so it stops. The stores serve on"),
+        _ = terminate.recv() => {}
+    }
+    candidate.release().await;
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! The names, labels and annotations of a store's objects. Users' scripts and earlier operators rely on them.
+
+use crate::resource::Number;
+use crate::seen::{Secret, Stage};
+use serde_json::{Value, json};
+
+/// Labels with the name of the store, and with the number of the node.
+pub(crate) const STORE: &str = "cache.andrewdelph.com/store";
+pub(crate) const NODE: &str = "cache.andrewdelph.com/node";
+/// The label of a volume with its [`Stage`].
+pub(crate) const STAGE: &str = "cache.andrewdelph.com/stage";
+/// The annotation of a `StatefulSet` and of its pod with their revision.
+pub(crate) const REVISION: &str = "cache.andrewdelph.com/revision";
+/// The annotation of the Secret with the key: see [`crate::seen::Seen::highest`].
+pub(crate) const HIGHEST: &str = "cache.andrewdelph.com/highest-node";
+/// The user, and the role, for Prometheus.
+pub(crate) const MONITOR: &str = "monitor";
+
+pub(crate) const CLIENT_PORT: u16 = 7400;
+pub(crate) const PEER_PORT: u16 = 7401;
+pub(crate) const HTTP_PORT: u16 = 7402;
+
+pub(crate) const STAGES: [(Stage, &str); 4] =
+    [(Stage::Prepared, "prepared"), (Stage::New, "new"), (Stage::Member, "member"), (Stage::Retired, "retired")];
+
+pub(crate) fn stage_word(stage: Stage) -> &'static str {
+    STAGES[stage as usize].1
+}
+
+/// One store. A number of `None` stands for the store as a whole.
+#[derive(Clone, Debug)]
+pub(crate) struct Names {
+    pub(crate) namespace: String,
+    pub(crate) store: String,
+}
+
+impl Names {
+    /// Of the Service, the volume and the `StatefulSet`.
+    pub(crate) fn object(&self, number: Option<Number>) -> String {
+        number.map_or_else(|| self.store.clone(), |number| format!("{}-{number}", self.store))
+    }
+
+    /// The DNS name of the Service. The search path of each pod adds the domain of the Kubernetes cluster.
+    pub(crate) fn host(&self, number: Option<Number>) -> String {
+        format!("{}.{}.svc", self.object(number), self.namespace)
+    }
+
+    pub(crate) fn secret(&self, secret: Secret) -> String {
+        let suffix = match secret {
+            Secret::Key => "key".to_owned(),
+            Secret::Ca => "ca".to_owned(),
+            Secret::Admin => "admin".to_owned(),
+            Secret::Monitor => MONITOR.to_owned(),
+            Secret::Node(number) => format!("node-{number}"),
+        };
+        format!("{}-{suffix}", self.store)
+    }
+
+    /// Selects all objects of the store.
+    pub(crate) fn query(&self) -> String {
+        format!("{STORE}={}", self.store)
+    }
+
+    pub(crate) fn selector(&self, number: Option<Number>) -> Value {
+        let mut labels = json!({ STORE: self.store });
+        if let Some(number) = number {
+            labels[NODE] = number.to_string().into();
+        }
+        labels
+    }
+
+    pub(crate) fn labels(&self, number: Option<Number>) -> Value {
+        let mut labels = self.selector(number);
+        labels["app.kubernetes.io/name"] = "mks".into();
+        labels["app.kubernetes.io/instance"] = self.store.as_str().into();
+        labels["app.kubernetes.io/managed-by"] = "mks-operator".into();
+        labels
+    }
+}

@@ -1,0 +1,145 @@
+//! What the operator asks the nodes, and what it tells them.
+
+use crate::decide::Wish;
+use crate::names::{CLIENT_PORT, MONITOR, Names};
+use crate::resource::Number;
+use crate::seen::{Cluster, Member, Standing};
+use futures_util::future::join_all;
+use mks_client::v1::access_client::AccessClient;
+use mks_client::v1::admin_client::AdminClient;
+use mks_client::v1::change_access_request::Change;
+use mks_client::v1::{self, wish};
+use mks_client::{Channel, Client, ClientTls, Credentials, Error, Retry};
+use std::time::Duration;
+
+type Admin = AdminClient<Channel>;
+type Access = AccessClient<Channel>;
+
+/// A node that takes longer for all questions of a pass counts as silent.
+const PATIENCE: Duration = Duration::from_secs(4);
+
+/// The node with the latest epoch log, and what it says.
+pub(crate) struct Answer {
+    pub(crate) cluster: Cluster,
+    pub(crate) client: Client,
+    node: Number,
+    applied: u64,
+}
+
+/// Asks all these nodes. Fails with the reason of the first one if none answers.
+pub(crate) async fn ask_all(names: &Names, nodes: &[Number], tls: Option<ClientTls>) -> Result<Option<Answer>, String> {
+    let credentials = tls.map_or_else(Credentials::default, |tls| Credentials::default().with_tls(tls));
+    let ask = |number: &Number| {
+        let client = Client::new([format!("{}:{CLIENT_PORT}", names.host(Some(*number)))]);
+        let client = client.map(|client| client.with_credentials(credentials.clone()));
+        async move {
+            let asked = tokio::time::timeout(PATIENCE, ask(client.map_err(|error| error.to_string())?)).await;
+            asked.map_err(|_| "no answer in time".to_owned())?.map_err(|error| error.to_string())
+        }
+    };
+    let (mut answers, mut reasons) = (Vec::new(), Vec::new());
+    for result in join_all(nodes.iter().map(ask)).await {
+        match result {
+            Ok(answer) => answers.extend(answer),
+            Err(reason) => reasons.push(reason),
+        }
+    }
+    let calm: Vec<_> = answers.iter().filter(|answer| answer.cluster.is_calm).map(|answer| answer.node).collect();
+    let Some(mut latest) = answers.into_iter().max_by_key(|answer| (answer.applied, answer.cluster.leader.is_some()))
+    else {
+        return reasons.into_iter().next().map_or(Ok(None), Err);
+    };
+    latest.cluster.is_calm = latest.cluster.members.keys().all(|member| calm.contains(member));
+    Ok(Some(latest))
+}
+
+/// `None`: the node has no cluster that has formed. The epoch is read first, so that no fact is older than it.
+async fn ask(client: Client) -> Result<Option<Answer>, Error> {
+    let status = client.status().await?;
+    let warns = |code: &str| status.warning_details.iter().any(|warning| warning.code == code);
+    if ["STORE_OPENING", "NO_CLUSTER", "FORMING"].into_iter().any(warns) {
+        return Ok(None);
+    }
+    let (members, moves, keyspaces) = tokio::try_join!(
+        client.admin(Retry::Read, |mut admin: Admin| async move { admin.members(v1::MembersRequest {}).await }),
+        client.admin(Retry::Read, |mut admin: Admin| async move { admin.moves(v1::MovesRequest {}).await }),
+        client.admin(
+            Retry::Read,
+            |mut admin: Admin| async move { admin.list_keyspaces(v1::ListKeyspacesRequest {}).await }
+        ),
+    )?;
+    let log = status.log.clone().unwrap_or_default();
+    let copies = keyspaces
+        .keyspaces
+        .iter()
+        .flat_map(|one| [one.keyspace.as_ref().and_then(|keyspace| keyspace.n), one.next.map(|next| next.n)]);
+    let is_calm =
+        |member: &v1::MemberStatus| member.alive && member.linked && member.hints == 0 && member.needs_sync == 0;
+    let cluster = Cluster {
+        id: status.cluster.clone(),
+        epoch: status.epoch,
+        leader: (log.leader != 0 && !warns("NO_LEADER")).then_some(log.leader),
+        is_calm: status.ready && members.members.iter().all(is_calm),
+        members: members.members.iter().map(|one| (one.node, member(one))).collect(),
+        removed: members.removed.into_iter().collect(),
+        moving: moving(&moves),
+        copies: copies.flatten().max().unwrap_or(1) as usize,
+        serves: status.ready && !warns("QUORUM_MISSING"),
+        lacks_monitor: client.credentials().has_tls() && lacks_monitor(&client).await?,
+    };
+    Ok(Some(Answer { cluster, client, node: status.node, applied: log.applied }))
+}
+
+fn member(status: &v1::MemberStatus) -> Member {
+    let standing = match status.standing() {
+        v1::Standing::Joining => Standing::Joining,
+        v1::Standing::Up | v1::Standing::Unspecified => Standing::Up,
+        v1::Standing::Leaving => Standing::Leaving,
+        v1::Standing::Dead => Standing::Dead,
+    };
+    Member { standing, is_alive: status.alive, has_zone: !status.zone.is_empty() }
+}
+
+fn moving(moves: &v1::MovesResponse) -> Option<String> {
+    match &moves.change {
+        Some(change) => {
+            Some(moves.waits.first().cloned().unwrap_or_else(|| format!("{} partitions are left", change.left)))
+        }
+        None => (moves.asked != moves.settled).then(|| "the cluster computes the new owners".to_owned()),
+    }
+}
+
+async fn lacks_monitor(client: &Client) -> Result<bool, Error> {
+    let list = |mut access: Access| async move { access.list(v1::ListAccessRequest {}).await };
+    Ok(client.access(Retry::Read, list).await?.users.iter().all(|user| user.name != MONITOR))
+}
+
+pub(crate) async fn add_monitor(client: &Client) -> Result<(), Error> {
+    let role = v1::RoleGrants { role: MONITOR.into(), grants: vec!["observe".into()] };
+    let user = v1::UserSettings { name: MONITOR.into(), add_roles: vec![MONITOR.into()], ..Default::default() };
+    for change in [Change::Grant(role), Change::AddUser(user)] {
+        let send = |mut access: Access| {
+            let request = v1::ChangeAccessRequest { change: Some(change.clone()) };
+            async move { access.change(request).await }
+        };
+        client.access(Retry::Write, send).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn change(client: &Client, wishes: &[Wish], epoch: u64) -> Result<(), Error> {
+    let wish = |wish: &Wish| match wish.clone() {
+        Wish::Place(node, zone) => wish::Wish::Zone(v1::PlaceNode { node, zone }),
+        Wish::Accept(node) => wish::Wish::Accept(v1::AcceptNode { node }),
+        Wish::Leave(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: false }),
+        Wish::Forget(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: true }),
+        Wish::Replace { gone, by } => wish::Wish::Replace(v1::ReplaceNode { gone, by }),
+    };
+    let wishes = wishes.iter().map(|one| v1::Wish { wish: Some(wish(one)) }).collect();
+    let request = v1::ChangeMembersRequest { wishes, force: false, planned_in: Some(epoch) };
+    let send = |mut admin: Admin| {
+        let request = request.clone();
+        async move { admin.change_members(request).await }
+    };
+    client.admin(Retry::Write, send).await.map(drop)
+}

@@ -1,0 +1,88 @@
+//! The objects of a store. Those with data or keys have no owner, so they stay when the resource is deleted.
+
+use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, STAGE, stage_word};
+use crate::resource::{Number, Storage};
+use crate::seen::Stage;
+use serde_json::{Value, json};
+
+/// The HTTP port of the original operator's Service.
+const ORIGINAL_HTTP_PORT: u16 = 8080;
+
+fn metadata(names: &Names, number: Option<Number>) -> Value {
+    json!({ "name": names.object(number), "labels": names.labels(number) })
+}
+
+/// Each node has a Service of its own. Its name and its IP outlive the pod, so a restart never waits for DNS caches.
+pub(crate) fn service(names: &Names, number: Option<Number>) -> Value {
+    let mut ports = vec![
+        json!({ "name": "grpc", "port": CLIENT_PORT, "targetPort": "grpc" }),
+        json!({ "name": "http", "port": HTTP_PORT, "targetPort": "http" }),
+    ];
+    match number {
+        None => ports.push(json!({ "name": "http-original", "port": ORIGINAL_HTTP_PORT, "targetPort": "http" })),
+        Some(_) => ports.extend([
+            json!({ "name": "peer", "port": PEER_PORT, "targetPort": "peer" }),
+            json!({ "name": "gossip", "port": PEER_PORT, "targetPort": "gossip", "protocol": "UDP" }),
+        ]),
+    }
+    // Nodes must find each other before they are ready.
+    let spec =
+        json!({ "selector": names.selector(number), "ports": ports, "publishNotReadyAddresses": number.is_some() });
+    json!({ "metadata": metadata(names, number), "spec": spec })
+}
+
+pub(crate) fn budget(names: &Names) -> Value {
+    json!({ "metadata": metadata(names, None), "spec": {
+        "maxUnavailable": 1,
+        "selector": { "matchLabels": names.selector(None) },
+    }})
+}
+
+pub(crate) fn volume(names: &Names, number: Number, stage: Stage, storage: &Storage) -> Value {
+    let mut metadata = metadata(names, Some(number));
+    metadata["labels"][STAGE] = stage_word(stage).into();
+    json!({ "metadata": metadata, "spec": {
+        "accessModes": ["ReadWriteOnce"],
+        "storageClassName": storage.class_name,
+        "resources": { "requests": { "storage": storage.size } },
+    }})
+}
+
+/// One for each node: a `StatefulSet` of several would give the number of a node that has left to a new one.
+pub(crate) fn stateful_set(names: &Names, number: Number, revision: &str, pod: &Value) -> Value {
+    let mut metadata = metadata(names, Some(number));
+    metadata["annotations"] = json!({ REVISION: revision });
+    json!({ "metadata": metadata, "spec": {
+        "replicas": 1,
+        "serviceName": names.object(Some(number)),
+        // Otherwise Kubernetes would not replace a pod that is not ready.
+        "podManagementPolicy": "Parallel",
+        "selector": { "matchLabels": names.selector(Some(number)) },
+        "template": pod,
+    }})
+}
+
+/// The bytes of a quantity of storage, such as `10Gi` or `500M`.
+pub(crate) fn bytes(quantity: &str) -> Option<f64> {
+    const PREFIXES: [&str; 6] = ["k", "m", "g", "t", "p", "e"];
+    let (number, unit) = quantity.split_at(quantity.trim_end_matches(char::is_alphabetic).len());
+    let (prefix, base) = unit.strip_suffix('i').map_or((unit, 1_000_f64), |prefix| (prefix, 1_024.0));
+    let power = match unit {
+        "" => 0,
+        "m" => -1,
+        _ => PREFIXES.iter().position(|known| known.eq_ignore_ascii_case(prefix))? as i32 + 1,
+    };
+    Some(number.parse::<f64>().ok()? * base.powi(power))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantities_compare_in_any_unit() {
+        assert_eq!(bytes("1.5Gi"), bytes("1536Mi"));
+        assert_eq!(bytes("12G"), bytes("12e9"));
+        assert!(bytes("10G") < bytes("10Gi") && bytes("10 GB").is_none());
+    }
+}

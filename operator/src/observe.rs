@@ -1,0 +1,139 @@
+//! Reads a store from Kubernetes and from its nodes.
+
+use crate::names::{NODE, REVISION, STAGE, STAGES};
+use crate::resource::Number;
+use crate::secrets::Secrets;
+use crate::seen::{Health, Pod, Seen, Stage, Volume};
+use crate::store::{Object, Store};
+use crate::{nodes, objects, settings};
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PersistentVolumeClaim, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
+use std::collections::BTreeMap;
+
+/// Of the last lines that a container has printed.
+const REASON_CHARACTERS_MAX: usize = 600;
+
+/// What a pass has read.
+pub(crate) struct Observed {
+    pub(crate) seen: Seen,
+    pub(crate) secrets: Secrets,
+    pub(crate) sets: BTreeMap<Option<Number>, StatefulSet>,
+    /// Of the node whose answer is in `seen`.
+    pub(crate) client: Option<mks_client::Client>,
+    /// Why no node has answered.
+    pub(crate) silence: Option<String>,
+}
+
+/// The objects of a store by their node.
+async fn list<K: Object>(store: &Store) -> kube::Result<BTreeMap<Option<Number>, K>> {
+    let all = store.api::<K>().list(&ListParams::default().labels(&store.names.query())).await?;
+    let numbered = |object: K| (object.labels().get(NODE).and_then(|number| number.parse().ok()), object);
+    Ok(all.into_iter().map(numbered).collect())
+}
+
+pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
+    let (claims, services, budgets, sets) = tokio::try_join!(
+        list::<PersistentVolumeClaim>(store),
+        list::<Service>(store),
+        list::<PodDisruptionBudget>(store),
+        list::<StatefulSet>(store),
+    )?;
+    // After the sets: when one has the status of its latest template, its old pod is already being deleted.
+    let pods = list::<core::Pod>(store).await?;
+    let mut seen = Seen {
+        invalid: settings::of(&store.resource.spec).err(),
+        revision: store.template().revision(),
+        cluster_id: store.resource.status.cluster.clone(),
+        services: services.into_keys().collect(),
+        has_budget: !budgets.is_empty(),
+        ..Seen::default()
+    };
+    for (number, claim) in claims.iter().filter_map(|(number, claim)| Some(((*number)?, claim))) {
+        match volume(claim, &store.resource.spec.storage.size) {
+            Some(volume) => _ = seen.volumes.insert(number, volume),
+            None => _ = seen.vanishing.insert(number),
+        }
+    }
+    seen.pods = sets.iter().filter_map(|(number, set)| Some(((*number)?, pod(set, pods.get(number))))).collect();
+    let secrets = Secrets::read(store, seen.nodes()).await?;
+    (seen.secrets, seen.highest) = (secrets.freshness(), secrets.highest());
+
+    let running = seen.pods.iter().filter(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
+    let running: Vec<_> = running.map(|(number, _)| *number).collect();
+    let asked = match secrets.admin().transpose() {
+        Ok(tls) => nodes::ask_all(&store.names, &running, tls).await,
+        Err(error) => Err(format!("the certificate of admin can't be used: {error}")),
+    };
+    let silence = asked.as_ref().err().cloned();
+    let (cluster, client) = asked.ok().flatten().map(|answer| (answer.cluster, answer.client)).unzip();
+    for (number, _) in cluster.iter().flat_map(|cluster| &cluster.members).filter(|(_, member)| !member.has_zone) {
+        if let (Some(ours), Some(theirs)) = (seen.pods.get_mut(number), pods.get(&Some(*number))) {
+            ours.zone = zone(store, theirs).await?;
+        }
+    }
+    Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, client, silence })
+}
+
+/// `None`: it is being deleted, or its disk is gone. A claim without a stage may have data.
+fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    let word = claim.labels().get(STAGE).map(String::as_str);
+    let stage = STAGES.into_iter().find(|(_, known)| Some(*known) == word).map_or(Stage::Member, |(stage, _)| stage);
+    let size = || objects::bytes(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0);
+    // Only a bound claim can grow.
+    let is_small = phase == Some("Bound") && size().zip(objects::bytes(wanted)).is_some_and(|(has, wants)| has < wants);
+    (claim.metadata.deletion_timestamp.is_none() && phase != Some("Lost")).then_some(Volume { stage, is_small })
+}
+
+fn pod(set: &StatefulSet, pod: Option<&core::Pod>) -> Pod {
+    let revision = set.annotations().get(REVISION);
+    let is_settled = set.status.as_ref().and_then(|status| status.observed_generation) == set.metadata.generation;
+    let is_current = |pod: &&core::Pod| {
+        is_settled && pod.metadata.deletion_timestamp.is_none() && pod.annotations().get(REVISION) == revision
+    };
+    let health = pod.filter(is_current).and_then(|pod| pod.status.as_ref()).map_or(Health::Starting, health);
+    Pod { revision: revision.cloned().unwrap_or_default(), health, zone: None }
+}
+
+fn health(status: &core::PodStatus) -> Health {
+    let condition = |name: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == name);
+    if condition("Ready").is_some_and(|ready| ready.status == "True") {
+        return Health::Ready;
+    }
+    if let Some(scheduled) = condition("PodScheduled").filter(|scheduled| scheduled.status == "False") {
+        return Health::Pending(scheduled.message.clone().unwrap_or_default());
+    }
+    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+    let has_started = containers.clone().any(|container| container.name == "mks" && container.started == Some(true));
+    containers.find_map(failure).map_or(if has_started { Health::Running } else { Health::Starting }, Health::Failing)
+}
+
+/// Why a container does not run, in the node's own words if it has printed some.
+fn failure(container: &ContainerStatus) -> Option<String> {
+    let state = container.state.as_ref()?;
+    let waiting = state
+        .waiting
+        .as_ref()
+        .filter(|waiting| !matches!(waiting.reason.as_deref(), None | Some("ContainerCreating" | "PodInitializing")));
+    let last = || container.last_state.as_ref()?.terminated.as_ref();
+    let backs_off = waiting.is_some_and(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
+    let text = match state.terminated.as_ref().or_else(|| last().filter(|_| backs_off)) {
+        Some(ended) if ended.exit_code == 0 => return None,
+        Some(ended) => ended.message.clone().or(ended.reason.clone()),
+        None => waiting?.message.clone().or(waiting?.reason.clone()),
+    };
+    let words = text.unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
+    Some(words.chars().skip(words.chars().count().saturating_sub(REASON_CHARACTERS_MAX)).collect())
+}
+
+/// `None` also if the operator may not read Kubernetes nodes.
+async fn zone(store: &Store, pod: &core::Pod) -> kube::Result<Option<String>> {
+    let Some(name) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) else { return Ok(None) };
+    match Api::<core::Node>::all(store.client.clone()).get_metadata_opt(name).await {
+        Err(kube::Error::Api(status)) if status.is_forbidden() => Ok(None),
+        node => Ok(node?.and_then(|node| node.labels().get("topology.kubernetes.io/zone").cloned())),
+    }
+}

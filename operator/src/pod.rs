@@ -1,0 +1,180 @@
+//! The template of a node's pod. It passes the Pod Security level "restricted".
+
+use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION};
+use crate::resource::{Number, Security, Spec};
+use crate::seen::{Secret, Seen};
+use crate::settings;
+use serde_json::{Value, json};
+
+/// Longer than kube-proxy takes to remove a pod from a Service.
+const DRAIN_MS: u64 = 3_000;
+/// Owner and group may read.
+const SECRET_MODE: u32 = 0o440;
+
+/// What all pods of a store are made from.
+#[derive(Debug)]
+pub(crate) struct Template<'a> {
+    pub(crate) names: &'a Names,
+    pub(crate) spec: &'a Spec,
+    pub(crate) image: &'a str,
+    pub(crate) fs_group: Option<i64>,
+}
+
+impl Template<'_> {
+    /// A digest of what the user has said, and not of the template. So a new operator restarts no store.
+    pub(crate) fn revision(&self) -> String {
+        let Spec { security, config, resources, pod_template, restarted_at, .. } = self.spec;
+        let mut said = json!([self.image, security, config, resources, pod_template, restarted_at]);
+        said.sort_all_objects();
+        blake3::hash(said.to_string().as_bytes()).to_hex()[..16].to_owned()
+    }
+
+    pub(crate) fn of(&self, number: Number, seen: &Seen) -> Value {
+        let Self { names, spec, .. } = self;
+        let spread = |key: &str| {
+            let selector = json!({ "matchLabels": names.selector(None) });
+            json!({ "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector })
+        };
+        let mut secrets = vec![json!({ "secret": { "name": names.secret(Secret::Key) } })];
+        if spec.security != Security::None {
+            secrets.push(json!({ "secret": { "name": names.secret(Secret::Node(number)) } }));
+        }
+        let mut pod = json!({ "spec": {
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "securityContext": {
+                "runAsNonRoot": true,
+                "fsGroup": self.fs_group,
+                "fsGroupChangePolicy": "OnRootMismatch",
+                "seccompProfile": { "type": "RuntimeDefault" },
+            },
+            "topologySpreadConstraints": [spread("topology.kubernetes.io/zone"), spread("kubernetes.io/hostname")],
+            "containers": [self.container(number, seen)],
+            "volumes": [
+                { "name": "data", "persistentVolumeClaim": { "claimName": names.object(Some(number)) } },
+                { "name": "secrets", "projected": { "defaultMode": SECRET_MODE, "sources": secrets } },
+                { "name": "tmp", "emptyDir": {} },
+            ],
+        }});
+        spec.pod_template.iter().for_each(|overlay| merge(&mut pod, overlay));
+        let own = json!({ "labels": names.labels(Some(number)), "annotations": { REVISION: seen.revision } });
+        merge(&mut pod, &json!({ "metadata": own }));
+        pod
+    }
+
+    /// There is no liveness probe: a node that can't go on ends by itself, and a slow one must not be killed.
+    fn container(&self, number: Number, seen: &Seen) -> Value {
+        json!({
+            "name": "mks",
+            "image": self.image,
+            "env": self.environment(number, seen),
+            "ports": [
+                { "name": "grpc", "containerPort": CLIENT_PORT },
+                { "name": "peer", "containerPort": PEER_PORT },
+                { "name": "gossip", "containerPort": PEER_PORT, "protocol": "UDP" },
+                { "name": "http", "containerPort": HTTP_PORT },
+            ],
+            "startupProbe": { "httpGet": { "path": "/health", "port": "http" }, "periodSeconds": 1, "failureThreshold": 600 },
+            "readinessProbe": { "httpGet": { "path": "/ready", "port": "http" }, "periodSeconds": 1, "timeoutSeconds": 3, "failureThreshold": 2 },
+            "resources": self.spec.resources,
+            "securityContext": {
+                "readOnlyRootFilesystem": true,
+                "allowPrivilegeEscalation": false,
+                "capabilities": { "drop": ["ALL"] },
+            },
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "volumeMounts": [
+                { "name": "data", "mountPath": "/var/lib/mks" },
+                { "name": "secrets", "mountPath": "/etc/mks", "readOnly": true },
+                { "name": "tmp", "mountPath": "/tmp" },
+            ],
+        })
+    }
+
+    fn environment(&self, number: Number, seen: &Seen) -> Vec<Value> {
+        let Self { names, spec, .. } = self;
+        let others = seen.nodes().filter(|other| *other != number);
+        let join: Vec<_> = others.map(|other| format!("{}:{PEER_PORT}", names.host(Some(other)))).collect();
+        let inspect = format!("kubectl -n {} describe pod {}-{{node}}-0", names.namespace, names.store);
+        let mut own = vec![
+            ("node.id", number.to_string()),
+            ("node.drain_ms", DRAIN_MS.to_string()),
+            ("listen.advertise", names.host(Some(number))),
+            ("cluster.key_file", "/etc/mks/cluster.key".into()),
+            ("cluster.join", json!(join).to_string()),
+            ("cluster.inspect_command", inspect),
+        ];
+        if seen.cluster_id.is_none() {
+            own.extend([
+                ("cluster.bootstrap_node", "1".into()),
+                ("cluster.initial_nodes", seen.nodes().count().to_string()),
+            ]);
+        }
+        // For `kubectl exec POD -- mks ...`.
+        let mut variables = vec![("MKS_ADDR".to_owned(), "localhost".to_owned())];
+        if spec.security != Security::None {
+            let files = [("tls.ca", "ca.crt"), ("tls.cert", "tls.crt"), ("tls.key", "tls.key")];
+            own.extend(files.map(|(setting, file)| (setting, format!("/etc/mks/{file}"))));
+            own.push(("security.users", "true".into()));
+            variables.push(("MKS_CA".into(), "/etc/mks/ca.crt".into()));
+        }
+        // A spec whose settings can't be used leads to no action.
+        let users = settings::of(spec).unwrap_or_default();
+        own.retain(|(setting, _)| users.iter().all(|(theirs, _)| theirs != setting));
+        let all = own.into_iter().map(|(setting, value)| (setting.to_owned(), value)).chain(users);
+        variables.extend(all.map(|(setting, value)| (settings::variable(&setting), value)));
+        variables.into_iter().map(|(name, value)| json!({ "name": name, "value": value })).collect()
+    }
+}
+
+/// Merges objects by their keys, and lists of named objects by their names. All else is replaced.
+fn merge(base: &mut Value, overlay: &Value) {
+    match (base, overlay) {
+        (Value::Object(base), Value::Object(overlay)) => {
+            overlay.iter().for_each(|(key, value)| merge(base.entry(key).or_insert(Value::Null), value));
+        }
+        (Value::Array(base), Value::Array(overlay)) if overlay.iter().all(|item| item["name"].is_string()) => {
+            for item in overlay {
+                match base.iter_mut().find(|known| known["name"] == item["name"]) {
+                    Some(known) => merge(known, item),
+                    None => base.push(item.clone()),
+                }
+            }
+        }
+        (base, overlay) => base.clone_from(overlay),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::NODE;
+
+    fn with<T>(spec: Value, look: impl FnOnce(Template<'_>) -> T) -> T {
+        let (names, spec) =
+            (Names { namespace: "shop".into(), store: "store".into() }, serde_json::from_value(spec).unwrap());
+        look(Template { names: &names, spec: &spec, image: "mks:1", fs_group: None })
+    }
+
+    /// Another digest would restart all stores at an upgrade of the operator.
+    #[test]
+    fn the_revision_never_changes_and_ignores_what_needs_no_restart() {
+        let revision = |spec| with(spec, |template| template.revision());
+        let said = br#"["mks:1","None",{"a":{"b":{"c":1,"d":2}}},null,null,null]"#;
+        let config = json!({ "a": { "b": { "d": 2, "c": 1 } } });
+        assert_eq!(revision(json!({ "size": 9, "lost": [1], "config": config })), blake3::hash(said).to_hex()[..16]);
+        assert_ne!(revision(json!({ "restartedAt": "today" })), revision(json!({})));
+    }
+
+    #[test]
+    fn a_pod_template_adds_to_the_pod_and_can_not_change_its_identity() {
+        let container = json!({ "name": "mks", "env": [{ "name": "TZ", "value": "UTC" }] });
+        let overlay =
+            json!({ "metadata": { "labels": { NODE: "9", "team": "a" } }, "spec": { "containers": [container] } });
+        let pod = with(json!({ "podTemplate": overlay }), |template| template.of(2, &Seen::default()));
+        let (labels, container) = (&pod["metadata"]["labels"], &pod["spec"]["containers"][0]);
+        assert_eq!([&labels[NODE], &labels["team"], &container["image"]], ["2", "a", "mks:1"]);
+        let variables = container["env"].to_string();
+        assert!(variables.contains("MKS_NODE__ID") && variables.contains("TZ"), "{variables}");
+    }
+}

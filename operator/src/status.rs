@@ -1,0 +1,51 @@
+//! The status of a resource after a pass.
+
+use crate::decide::{Decision, Phase};
+use crate::resource::Status;
+use crate::seen::{Health, Seen};
+use crate::store::Store;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
+
+/// Work that ends with pods that have yet to start. They are no sign of trouble.
+const STARTS_PODS: [Phase; 3] = [Phase::Forming, Phase::Restarting, Phase::Updating];
+
+pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
+    let (before, generation) = (&store.resource.status, store.resource.metadata.generation);
+    let goes_on =
+        STARTS_PODS.into_iter().find(|phase| decision.phase == Phase::Degraded && format!("{phase:?}") == before.phase);
+    let phase = goes_on.unwrap_or(decision.phase);
+    let (reason, message) =
+        (format!("{phase:?}"), decision.message.replace("NAME-", &format!("{}-", store.names.store)));
+    let condition = |(name, holds): (&str, bool)| {
+        let status = if holds { "True" } else { "False" };
+        let unchanged = before.conditions.iter().find(|known| known.type_ == name && known.status == status);
+        Condition {
+            type_: name.to_owned(),
+            status: status.to_owned(),
+            last_transition_time: unchanged
+                .map_or_else(|| Time(Timestamp::now()), |known| known.last_transition_time.clone()),
+            observed_generation: generation,
+            reason: reason.clone(),
+            message: message.clone(),
+        }
+    };
+    let conditions = [
+        ("Ready", phase == Phase::Available),
+        ("Available", seen.cluster.as_ref().is_some_and(|cluster| cluster.serves)),
+        ("Rollout", phase.is_progress()),
+        ("Degraded", phase.is_trouble()),
+    ];
+    Status {
+        observed_generation: generation,
+        conditions: conditions.map(condition).into(),
+        phase: reason,
+        message,
+        cluster: seen.cluster_id.clone().or_else(|| Some(seen.cluster.as_ref()?.id.clone())),
+        image: Some(store.image.clone()),
+        nodes: seen.pods.keys().copied().collect(),
+        size: seen.pods.len(),
+        ready: seen.pods.values().filter(|pod| pod.health == Health::Ready).count(),
+        selector: store.names.query(),
+    }
+}

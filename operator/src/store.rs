@@ -1,0 +1,71 @@
+//! One store during one pass, and its way to the API server.
+
+use crate::names::Names;
+use crate::pod::Template;
+use crate::resource::MyKeyStore;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client, Resource, ResourceExt as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::fmt::Debug;
+
+/// What the operator was started with.
+#[derive(Clone, Debug)]
+pub struct Defaults {
+    /// The image of a new store that names none.
+    pub image: String,
+    /// The group that owns volumes and Secrets. `None`: the platform chooses one.
+    pub fs_group: Option<i64>,
+}
+
+/// A kind of object in a namespace.
+pub(crate) trait Object:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned
+{
+}
+
+impl<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned> Object for K {}
+
+pub(crate) struct Store {
+    pub(crate) resource: MyKeyStore,
+    pub(crate) names: Names,
+    pub(crate) image: String,
+    pub(crate) client: Client,
+    fs_group: Option<i64>,
+}
+
+impl Store {
+    pub(crate) fn new(resource: MyKeyStore, client: Client, defaults: &Defaults) -> Self {
+        let names = Names { namespace: resource.namespace().unwrap_or_default(), store: resource.name_any() };
+        // The status keeps the image of a store that names none, so a new operator does not change it.
+        let image = resource.spec.image.as_ref().or(resource.status.image.as_ref()).unwrap_or(&defaults.image).clone();
+        Self { resource, names, image, client, fs_group: defaults.fs_group }
+    }
+
+    pub(crate) fn template(&self) -> Template<'_> {
+        Template { names: &self.names, spec: &self.resource.spec, image: &self.image, fs_group: self.fs_group }
+    }
+
+    pub(crate) fn api<K: Object>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.names.namespace)
+    }
+
+    /// The same object, which Kubernetes deletes with the resource.
+    pub(crate) fn owned(&self, mut object: Value) -> Value {
+        object["metadata"]["ownerReferences"] = json!([self.resource.controller_owner_ref(&())]);
+        object
+    }
+
+    /// Fails if an object has that name, so the operator never takes over one of its user.
+    pub(crate) async fn create<K: Object + Serialize>(&self, object: Value) -> anyhow::Result<()> {
+        self.api::<K>().create(&PostParams::default(), &serde_json::from_value(object)?).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn patch<K: Object>(&self, name: &str, fields: Value) -> anyhow::Result<()> {
+        self.api::<K>().patch(name, &PatchParams::default(), &Patch::Merge(fields)).await?;
+        Ok(())
+    }
+}
