@@ -1,0 +1,138 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: mykeystores.cache.andrewdelph.com
+  # Deleting it would stop all stores.
+  annotations: {helm.sh/resource-policy: keep}
+spec:
+  group: cache.andrewdelph.com
+  scope: Namespaced
+  names: {kind: MyKeyStore, plural: mykeystores, singular: mykeystore, shortNames: [mks]}
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources:
+        status: {}
+        scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size, labelSelectorPath: .status.selector}
+      additionalPrinterColumns:
+        - {name: Size, type: integer, jsonPath: .spec.size}
+        - {name: Ready, type: integer, jsonPath: .status.ready}
+        - {name: Phase, type: string, jsonPath: .status.phase}
+        - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+        - {name: Image, type: string, jsonPath: .status.image, priority: 1}
+        - {name: Message, type: string, jsonPath: .status.message, priority: 1}
+      schema:
+        openAPIV3Schema:
+          description: A cluster of my-key-store.
+          type: object
+          required: [spec]
+          x-kubernetes-validations:
+            - rule: self.metadata.name.matches('^[a-z][a-z0-9-]{0,39}$') && !self.metadata.name.matches('-[0-9]+$')
+              message: >-
+                a name has up to 40 letters, digits and hyphens, and begins with a letter. It must not end like store-1,
+                because that is the name of a node
+          properties:
+            spec:
+              type: object
+              required: [size]
+              properties:
+                size:
+                  description: The number of nodes. A new store keeps as many copies of each key, three at most.
+                  type: integer
+                  format: int32
+                  minimum: 1
+                  maximum: 1000
+                image:
+                  description: The image of mks. Without it, a store keeps the image that it has, or gets the operator's default.
+                  type: string
+                  minLength: 1
+                storage:
+                  description: The volume of each node.
+                  type: object
+                  default: {}
+                  properties:
+                    size:
+                      description: Volumes grow if their class allows it, and never shrink.
+                      type: string
+                      maxLength: 20
+                      default: 10Gi
+                      x-kubernetes-validations:
+                        - rule: isQuantity(self) && !quantity(self).isLessThan(quantity('2Gi'))
+                          message: use a size such as 10Gi, and 2Gi at least. A node keeps 768Mi free
+                        - rule: "!isQuantity(self) || !quantity(self).isLessThan(quantity(oldSelf))"
+                          message: volumes can't shrink
+                    className:
+                      description: The StorageClass of new volumes.
+                      type: string
+                security:
+                  description: >-
+                    None: no TLS and no users. Managed: both, and the operator issues and renews certificates.
+                    External: both, and you provide the Secrets with certificates.
+                  type: string
+                  enum: [None, Managed, External]
+                  default: None
+                  x-kubernetes-validations:
+                    - rule: self == oldSelf || self != 'None' && oldSelf != 'None'
+                      message: TLS can't be turned on or off. Export the data, and import it into a new store
+                    - rule: self == oldSelf || self == 'None' || oldSelf != 'External'
+                      message: a store can't change to a new CA in one step
+                config:
+                  description: Settings of the nodes by section, as `mks config example` prints them.
+                  type: object
+                  additionalProperties:
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                resources:
+                  description: Requests and limits of each node. A node sizes its caches for the memory limit.
+                  type: object
+                  properties:
+                    requests: &quantities
+                      type: object
+                      additionalProperties:
+                        x-kubernetes-int-or-string: true
+                        pattern: '^[0-9.]+([KMGTP]i|[mkMGTP])?$'
+                    limits: *quantities
+                podTemplate:
+                  description: Is merged into the template of each pod. Lists are merged by name; the container is mks.
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                restartedAt:
+                  description: Any change of this text restarts the nodes, one at a time.
+                  type: string
+                lost:
+                  description: Numbers of nodes that will not come back. New nodes replace them once they are down.
+                  type: array
+                  items: {type: integer, format: int32, minimum: 1}
+                paused:
+                  description: The operator changes nothing, and the nodes serve on.
+                  type: boolean
+                suspended:
+                  description: All nodes stop, and their volumes stay.
+                  type: boolean
+            status:
+              type: object
+              properties:
+                observedGeneration: {type: integer, format: int64}
+                phase: {type: string}
+                message: {type: string}
+                cluster: {type: string, description: The id of the cluster.}
+                image: {type: string}
+                nodes: {type: array, items: {type: integer}, description: The numbers of the nodes.}
+                size: {type: integer}
+                ready: {type: integer}
+                selector: {type: string}
+                conditions:
+                  type: array
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [type]
+                  items:
+                    type: object
+                    required: [type, status, reason, message, lastTransitionTime]
+                    properties:
+                      type: {type: string}
+                      status: {type: string}
+                      reason: {type: string}
+                      message: {type: string}
+                      lastTransitionTime: {type: string, format: date-time}
+                      observedGeneration: {type: integer, format: int64}

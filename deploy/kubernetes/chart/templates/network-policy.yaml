@@ -1,0 +1,21 @@
+{{- if .Values.networkPolicy.enabled }}
+{{- range .Values.stores }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: {{ .name }}, namespace: {{ .namespace }}}
+spec:
+  podSelector:
+    matchLabels: {cache.andrewdelph.com/store: {{ .name }}}
+  policyTypes: [Ingress]
+  ingress:
+    - from: [{podSelector: {matchLabels: {cache.andrewdelph.com/store: {{ .name }}}}}]
+    - from:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ $.Release.Namespace }}}}
+          podSelector: {matchLabels: {app.kubernetes.io/name: mks-operator}}
+        {{- range $.Values.networkPolicy.clients }}
+        - {{ toJson . }}
+        {{- end }}
+      ports: [{port: grpc}, {port: http}]
+{{- end }}
+{{- end }}

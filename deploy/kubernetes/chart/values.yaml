@@ -1,0 +1,30 @@
+# The operator's image. Empty: localhost/mks-operator with the version of this chart.
+image: ""
+imagePullSecrets: []
+# The image of a new store that names none. Empty: localhost/mks with the version of the operator.
+defaultImage: ""
+# One replica acts, and the others wait.
+replicas: 1
+# The namespaces whose stores it runs. Empty: all.
+namespaces: []
+# Read the zones of Kubernetes nodes, so that copies lie in different zones. It needs a ClusterRole.
+zones: true
+# The group that owns the volumes and Secrets of a store's pods. Set it to null on OpenShift.
+fsGroup: 65532
+logLevel: info
+resources:
+  requests: {cpu: 10m, memory: 32Mi}
+  limits: {memory: 256Mi}
+# Add the Namespace itself, for `helm template`.
+createNamespace: false
+
+# The stores that the options below are for: [{namespace: shop, name: store, tls: true}].
+stores: []
+# These two need the Prometheus Operator. `labels` are those by which your Prometheus selects them.
+serviceMonitor: {enabled: false, labels: {}}
+alerts: {enabled: false, labels: {}}
+# Only a store's own pods reach its peer port. `clients` are the peers of a NetworkPolicy that may reach gRPC and HTTP
+# besides the operator; include Prometheus. The default is all pods of the store's namespace.
+networkPolicy:
+  enabled: false
+  clients: [{podSelector: {}}]
