@@ -12,6 +12,8 @@ cmd_release() {
   need_toolchain; need_package_tools
   build_mks release "$adapter"
   deploy/package "$(built_in release)/mks" dist
+  build_operator release
+  deploy/package "$(built_in release)/mks-operator" dist image
 }
 
 # The cluster key, the numbers of the nodes, and the files that are made from them.

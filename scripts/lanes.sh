@@ -4,10 +4,11 @@
 
 # A test's full name is its binary and its name in there, such as `tests/cluster:cluster kills::a_claim`. Each lane has
 # a pattern for these names. The lane `product` has every test that no other lane has.
-lanes=(product languages deploy bench deliberate-bugs fresh-seeds)
+lanes=(product languages deploy kubernetes bench deliberate-bugs fresh-seeds)
 declare -A lane_pattern=(
   [languages]='^tests/cluster:cluster languages::'
   [deploy]='^tests/cluster:cluster deploy::'
+  [kubernetes]='^operator:'
   [bench]='^tests/cluster:cluster bench::'
   [deliberate-bugs]='^tests/sim:sim every_deliberate_bug_is_caught$'
   [fresh-seeds]='^tests/sim:sim fresh_seeds_hold$'
@@ -31,6 +32,7 @@ need_lane_tools() {
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
       unpack_servers haproxy prometheus
       ;;
+    kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_programs ip:iproute2 nft:nftables openssl; } ;;
     bench)
       unpack_servers etcd-server redis-tools
       # The package redis-server has only this link and the service.
@@ -47,17 +49,24 @@ declare -A test_binary=()
 test_options=()
 # Becomes need_rocksdb if the user asks for RocksDB.
 choose_rocksdb=want_rocksdb
+# A command that runs each test binary.
+test_wrapper=()
 
-# Builds the tests of all lanes, and fills `test_binary`. The same cargo call builds the binary that cluster tests run,
-# so both share every dependency. A more optimised simulator would take longer to build than it saves.
+# Builds the tests of all lanes but `kubernetes`. The same cargo call builds the binary that cluster tests run, so both
+# share every dependency. A more optimised simulator would take longer to build than it saves.
 build_workspace_tests() {
-  local artifacts directory binary name
   need_toolchain
   has_rocksdb || "$choose_rocksdb"
   has_rocksdb || note "this build leaves RocksDB out. $(rocksdb_advice)"
+  build_tests --workspace --exclude mks-operator "${rocksdb_flags[@]}"
+}
+
+# Builds the binaries and tests that the arguments select, and fills `test_binary`.
+build_tests() {
+  local artifacts directory binary name
   step "building the tests"
-  artifacts=$(bounded "$build_timeout" cargo build --locked --keep-going --workspace --bins --tests \
-    --message-format=json-render-diagnostics "${rocksdb_flags[@]}") || die "the build failed; see above"
+  artifacts=$(bounded "$build_timeout" cargo build --locked --keep-going --bins --tests \
+    --message-format=json-render-diagnostics "$@") || die "the build failed; see above"
   test_binary=()
   while IFS=$'\t' read -r directory binary; do
     name=${binary##*/}
@@ -70,6 +79,8 @@ build_workspace_tests() {
 test_threads() {
   case $1 in
     tests/cluster:cluster | host/node:node) echo "${RUST_TEST_THREADS:-3}" ;;
+    # They kill the operator, and Kubernetes nodes.
+    operator:cluster) echo 1 ;;
     *) echo "${RUST_TEST_THREADS:-$(nproc)}" ;;
   esac
 }
@@ -84,7 +95,7 @@ in_test_binary() {
   bounded "$test_timeout" env --chdir "${1%:*}" RUSTC_BOOTSTRAP=1 CARGO_TARGET_DIR="$CARGO_TARGET_DIR/guests" \
     MKS_BIN="$(realpath "${MKS_BIN:-$(built_in dev)/mks}" 2>/dev/null)" LD_LIBRARY_PATH="${libraries%:}" \
     PATH="$tools/usr/bin:$tools/usr/sbin:$PATH:/usr/sbin" RUST_TEST_THREADS="$(test_threads "$1")" \
-    "${test_binary[$1]}" "${@:2}"
+    "${test_wrapper[@]}" "${test_binary[$1]}" "${@:2}"
 }
 
 # Prints the full names of all tests that were built.
@@ -128,6 +139,7 @@ run_lane() {
   step "lane $lane"
   need_lane_tools "$lane"
   build_workspace_tests
+  [ "$lane" != kubernetes ] || build_tests -p mks-operator
   [ "$lane" != fresh-seeds ] || test_options+=(--ignored)
   built=$SECONDS
   rm -rf "$logs"
@@ -135,9 +147,9 @@ run_lane() {
   list_tests >"$logs/built"
   select_tests "$lane" "$@" <"$logs/built" >"$logs/selected"
   [ -s "$logs/selected" ] || [ $# -gt 0 ] || die "the lane $lane has no test; correct its pattern in scripts/lanes.sh"
-  run_tests "$logs" "$logs/selected"
+  if [ "$lane" = kubernetes ]; then run_kubernetes_tests "$logs" "$logs/selected"; else run_tests "$logs" "$logs/selected"; fi
   if [ "$lane" = product ] && [ $# -eq 0 ]; then
-    logged "$logs/doctests" doctests bounded "$test_timeout" cargo test --locked --workspace --doc "${rocksdb_flags[@]}"
+    logged "$logs/doctests" doctests bounded "$test_timeout" cargo test --locked --workspace --exclude mks-operator --doc "${rocksdb_flags[@]}"
     has_rocksdb || echo "SKIPPED the store's tests on RocksDB: this build has none. $(rocksdb_advice)" >"$logs/rocksdb.err"
   fi
   record_time "$lane" $((built - begin)) $((SECONDS - built))

@@ -57,7 +57,8 @@ cmd_lint() {
   step "rustfmt"
   cargo fmt --all --check
   step "shellcheck"
-  shellcheck -x dev .ci/run .github/as-root scripts/* tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p*
+  shellcheck -x dev .ci/run .github/as-root scripts/* tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
+    deploy/kubernetes/{kube-local,commands.sh}
   step "actionlint"
   run_actionlint
   step "JavaScript and Python"
