@@ -22,6 +22,17 @@ jobs:
       - uses: ./.github/actions/setup
       - run: for release in tests/released/*/; do .github/as-root ./dev test-upgrade "$(basename "$release")"; done
 
+  # It needs a runner with cgroup v1, and is skipped on others.
+  kubernetes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .github/as-root ./dev test --lane kubernetes -- --include-ignored
+
   fuzzing:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
