@@ -115,14 +115,17 @@ async fn a_watch_shows_siblings_and_counters_as_reads_do_and_ends_with_its_keysp
     assert_eq!(timeout(PATIENCE, ended).await.unwrap().reason(), "UNKNOWN_KEYSPACE");
 }
 
+/// The output of a command that must succeed.
+fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = mks_at(&cluster.addresses(), arguments);
+    assert_eq!(output.status, 0, "{output:?}");
+    output.text()
+}
+
 #[test]
 fn the_command_line_and_server_sent_events_continue_from_a_token() {
     let cluster = Cluster::of(1);
-    let mks = |arguments: &[&str]| {
-        let output = mks_at(&cluster.addresses(), arguments);
-        assert_eq!(output.status, 0, "{output:?}");
-        output.text()
-    };
+    let mks = |arguments: &[&str]| printed(&cluster, arguments);
     let file = cluster.path("position").to_string_lossy().into_owned();
     let watch = ["watch", "ada", "--prefix", "may", "--existing", "--limit", "1", "--resume", &file];
     mks(&["put", "ada", "--sort", "may-1", "two\nlines"]);
@@ -145,11 +148,7 @@ fn the_command_line_and_server_sent_events_continue_from_a_token() {
 #[test]
 fn short_runs_of_a_watch_of_a_keyspace_print_each_change_once() {
     let cluster = Cluster::of(1);
-    let mks = |arguments: &[&str]| {
-        let output = mks_at(&cluster.addresses(), arguments);
-        assert_eq!(output.status, 0, "{output:?}");
-        output.text()
-    };
+    let mks = |arguments: &[&str]| printed(&cluster, arguments);
     let file = cluster.path("position").to_string_lossy().into_owned();
     mks(&["put", "first", "v"]);
     let watch = ["watch", "--all", "--existing", "--limit", "1", "--resume", &file];
