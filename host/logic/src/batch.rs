@@ -1,6 +1,6 @@
 //! One batch as its coordinator sees it: independent writes whose replies are gathered.
 
-use crate::request::{Answer, Reply};
+use crate::answer::{Answer, Reply};
 use alloc::vec::Vec;
 
 /// A batch under way.
@@ -35,7 +35,7 @@ impl BatchOp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::OpError;
+    use crate::error::OpError;
     use crate::time::Hlc;
 
     #[test]

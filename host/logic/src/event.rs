@@ -1,5 +1,6 @@
 //! Everything that can wake a node, and everything it can do: two closed enums on one screen.
 
+use crate::answer::Reply;
 use crate::cluster::{Entry, Mark, State};
 use crate::context::Context;
 use crate::exchange::{Found, Work};
@@ -9,7 +10,7 @@ use crate::message::{Message, PageOutcome, ReadOutcome, Refused, Want, WriteOutc
 use crate::port::{Durability, FreeSpace, Policy};
 use crate::receipt::ReceiptId;
 use crate::record::Record;
-pub use crate::request::{Answer, Item, OpError, Operation, Reply, Request};
+use crate::request::Request;
 use crate::time::{Clocks, Hlc};
 use crate::version::Version;
 use alloc::collections::BTreeMap;

@@ -4,7 +4,9 @@
 //! After the reply the differences that it met are mended: owners that hold something else than the merged record get
 //! what they lack (DDIA chapter 5, read repair).
 
+use crate::answer::{Answer, Reply};
 use crate::context::Context;
+use crate::error::OpError;
 use crate::id::{Epoch, Key, NodeId};
 use crate::message::{ReadOutcome, Refused, Want};
 use crate::port::{Policy, Resolve};
@@ -12,7 +14,6 @@ use crate::put::reasons;
 use crate::quorum::{Spread, Tally, Verdict};
 use crate::record::Record;
 use crate::replica;
-use crate::request::{Answer, OpError, Reply};
 use crate::time::{Hlc, MonoUs};
 use crate::version::Version;
 use alloc::collections::BTreeSet;

@@ -30,7 +30,10 @@ pub mod page;
 pub mod session;
 pub mod watch;
 pub mod job;
+pub mod operation;
 pub mod request;
+pub mod error;
+pub mod answer;
 pub mod message;
 pub mod event;
 #[cfg(test)]

@@ -9,6 +9,8 @@ mod look;
 
 pub use look::page;
 
+use crate::answer::Answer;
+use crate::error::OpError;
 use crate::get::quorum_lost;
 use crate::id::{Epoch, Key, NodeId};
 use crate::message::{PageOutcome, Refused};
@@ -17,7 +19,6 @@ use crate::port::{Policy, Resolve, Role};
 use crate::quorum::{Spread, Tally, Verdict};
 use crate::record::Record;
 use crate::replica;
-use crate::request::{Answer, OpError};
 use crate::time::MonoUs;
 use crate::version::Version;
 use alloc::collections::{BTreeMap, BTreeSet};

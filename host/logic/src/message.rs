@@ -1,5 +1,6 @@
 //! Messages between nodes about data. The server encodes and sends them.
 
+use crate::answer::Reply;
 use crate::cluster::TableDigest;
 use crate::context::Context;
 use crate::exchange::{SyncAnswer, SyncAsk};
@@ -8,7 +9,7 @@ use crate::page::{Page, PageAsk};
 use crate::port::{Durability, TypeError};
 use crate::receipt::ReceiptId;
 use crate::record::Record;
-use crate::request::{Reply, Request};
+use crate::request::Request;
 use crate::time::Hlc;
 use crate::version::Version;
 use bytes::Bytes;

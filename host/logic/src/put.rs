@@ -1,7 +1,9 @@
 //! One write (a put or a delete) as its coordinator sees it, from the stamp to the quorum.
 
+use crate::answer::{Answer, Reply};
 use crate::cluster::{TableDigest, Tables};
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Apply, Deed};
 use crate::id::{Epoch, Key, NodeId};
 use crate::message::{Refused, WriteOutcome};
@@ -9,7 +11,6 @@ use crate::port::{Durability, Policy, TypeError};
 use crate::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
 use crate::receipt::ReceiptId;
 use crate::replica::SIBLINGS_MAX;
-use crate::request::{Answer, OpError, Reply};
 use crate::retry::Name;
 use crate::time::Hlc;
 use crate::version::{Version, value_digest};

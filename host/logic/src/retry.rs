@@ -1,7 +1,7 @@
 //! The request ids that a coordinator remembers, so that a write sent again is answered and not applied again.
 
+use crate::answer::{Answer, Reply};
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
-use crate::request::{Answer, Reply};
 use crate::time::Hlc;
 use crate::version::Version;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -200,7 +200,7 @@ impl Handed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::OpError;
+    use crate::error::OpError;
 
     const KEY: RequestId = 7;
 

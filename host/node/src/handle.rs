@@ -12,13 +12,16 @@ use crate::token::{Seals, Tokens};
 use crate::trace::{Parent, Tracer};
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
+use mks_logic::answer::Reply;
 use mks_logic::cluster::{Copies, State};
-use mks_logic::event::{HintCount, OpError, Operation, Reply, Request};
+use mks_logic::error::OpError;
+use mks_logic::event::HintCount;
 use mks_logic::id::{Incarnation, Key, NodeId, PartitionId};
 use mks_logic::limits::Limits;
 use mks_logic::moves::Moving;
 use mks_logic::node::{DiskFault, ScrubFigures, Sealing, SyncFigures};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
+use mks_logic::request::Request;
 use mks_proto::v1::NodeReport;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -270,12 +273,12 @@ impl Handle {
 
     /// What a client hears of a request that the pump took and never answered.
     fn cut_off(&self, request: &Request) -> OpError {
-        let key = match &request.operation {
-            operation if operation.reads() => return OpError::Busy { operations: 0 },
-            Operation::Batch { items } => items.first().map(|item| &item.key),
-            operation => operation.key(),
-        };
-        let copies = key.and_then(|key| self.state.load().copies(key.keyspace)).map(|(copies, _)| copies);
+        if request.operation.reads() {
+            return OpError::Busy { operations: 0 };
+        }
+        let mut keyspace = None;
+        request.operation.for_each_access(|access| keyspace = keyspace.or(Some(access.keyspace)));
+        let copies = keyspace.and_then(|keyspace| self.state.load().copies(keyspace)).map(|(copies, _)| copies);
         let Copies { n, w, .. } = copies.unwrap_or_default();
         OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners: n, hints: 0 }
     }

@@ -5,17 +5,19 @@ use crate::disk::{Disk, SharedDigests};
 use crate::event::Event;
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::handle::{Call, ChangeView, OperatorCall, PeerView, PumpView, RepairCall, ScrubCall, ScrubView, Waiter};
-use crate::metrics::{Kind, Metrics};
+use crate::metrics::Metrics;
 use crate::peer::{Link, LinkParts};
 use crate::plugins::Shadows;
 use crate::status;
 use crate::trace::{Parent, Steps, Tracer};
 use arc_swap::ArcSwap;
+use mks_logic::answer::Reply;
 use mks_logic::cluster::{Entry, State};
-use mks_logic::event::{Effect, HintCount, Input, JobId, Reply, Ticket};
+use mks_logic::event::{Effect, HintCount, Input, JobId, Ticket};
 use mks_logic::id::{Epoch, NodeId};
 use mks_logic::message::ReadOutcome;
 use mks_logic::node::{Figures, Node, ScrubFigures, SyncFigures};
+use mks_logic::operation::OperationKind;
 use mks_logic::port::Resolve;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -97,7 +99,8 @@ pub struct PumpParts {
 /// A client that waits.
 struct Waiting {
     waiter: Waiter,
-    kind: Option<Kind>,
+    /// `None` for a long poll, which metrics do not count.
+    kind: Option<OperationKind>,
     since: Instant,
 }
 
@@ -257,7 +260,8 @@ impl Pump {
     fn call(&mut self, Call { request, waiter, trace }: Call, since: Instant) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        self.waiting.insert(ticket, Waiting { waiter, kind: Kind::of(&request), since });
+        let kind = (!request.operation.is_long_poll()).then(|| request.operation.kind());
+        self.waiting.insert(ticket, Waiting { waiter, kind, since });
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 

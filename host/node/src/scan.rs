@@ -8,13 +8,14 @@ use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::{Held, Unread};
 use crate::pace::Pace;
-use crate::security::Action;
 use crate::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use futures_util::stream::try_unfold;
-use mks_logic::event::{Answer, Operation, Request};
+use mks_logic::answer::Answer;
 use mks_logic::id::{KeyspaceId, PartitionId};
+use mks_logic::operation::{Operation, OperationKind};
 use mks_logic::page::{Listed, Span};
+use mks_logic::request::Request;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +72,7 @@ pub(crate) fn start(handle: &Handle, reader: Reader, walk: Walk) -> Result<Parts
         );
         Fault::new(Reason::Busy, message)
     })?;
-    let (Reader { caller, unread, stopping }, reads) = (reader, (Action::SCAN, walk.keyspace));
+    let (Reader { caller, unread, stopping }, reads) = (reader, (OperationKind::Scan.into(), walk.keyspace));
     let scan = Scan { handle: handle.clone(), pace: Pace::new(walk.bytes_per_second), walk, unread };
     let steps = try_unfold(Some(scan), |scan| async {
         let Some(mut scan) = scan else { return Ok(None) };

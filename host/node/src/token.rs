@@ -14,11 +14,13 @@
 use crate::cursor;
 use crate::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
+use mks_logic::answer::{Answer, Reply};
 use mks_logic::cluster::State;
 use mks_logic::context::Context;
-use mks_logic::event::{Answer, Operation, Reply, Request};
 use mks_logic::id::Key;
+use mks_logic::operation::{OperationKind, Target};
 use mks_logic::page::Span;
+use mks_logic::request::Request;
 use mks_logic::session::Session;
 use std::fmt;
 use std::sync::Arc;
@@ -150,25 +152,25 @@ impl Seals {
     /// For the reply to this request.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
+        // Data types have neither contexts nor session guarantees.
         let has_token = |key: &Key| {
-            request.session.is_some() || state.keyspaces.get(&key.keyspace).is_some_and(|keyspace| keyspace.causal)
+            let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
+            keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())
         };
         let sealing = |keys, list| {
             let (tokens, session) = (Arc::clone(tokens), request.session.clone());
             Self(Some(Box::new(Sealing { tokens, cluster: state.cluster, keys, list, session })))
         };
-        let keys = match &request.operation {
-            Operation::List(listing) => return sealing(Vec::new(), Some((listing.span.clone(), listing.scans))),
-            Operation::Watch(_) => Vec::new(),
-            Operation::Put { key, .. } | Operation::Get { key } | Operation::Delete { key } if has_token(key) => {
-                vec![key.clone()]
+        match request.operation.target() {
+            Target::Key(key, _) if has_token(key) => sealing(vec![key.clone()], None),
+            Target::Items(items) if items.iter().any(|item| has_token(&item.key)) => {
+                sealing(items.iter().map(|item| item.key.clone()).collect(), None)
             }
-            Operation::Batch { items } if items.iter().any(|item| has_token(&item.key)) => {
-                items.iter().map(|item| item.key.clone()).collect()
+            Target::Key(..) | Target::Items(_) => Self::default(),
+            Target::Span(span) => {
+                sealing(Vec::new(), Some((span.clone(), request.operation.kind() == OperationKind::Scan)))
             }
-            _ => return Self::default(),
-        };
-        sealing(keys, None)
+        }
     }
 
     /// The session token after this reply; empty: the request had none.

@@ -7,15 +7,16 @@ use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::net::{Held, Unread};
-use crate::security::Action;
 use crate::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
 use crate::token::Seals;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};
-use mks_logic::event::{Answer, Operation, Request};
+use mks_logic::answer::Answer;
 use mks_logic::id::PartitionId;
+use mks_logic::operation::{Operation, OperationKind};
 use mks_logic::page::Listed;
+use mks_logic::request::Request;
 use mks_logic::watch::{Cursor, Poll, Polled};
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -59,7 +60,7 @@ pub struct Notice {
 /// [`Reason::Busy`] when the node's clients watch too many partitions.
 pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
     let Reader { caller, unread, stopping } = reader;
-    let reads = (Action::WATCH, polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
+    let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
     let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(

@@ -10,8 +10,9 @@ use crate::world::{Event, World};
 use mks_logic::cluster::{Entry, Keyspace};
 use mks_logic::event::{Input, Ticket};
 use mks_logic::id::{Key, KeyspaceId, NodeId};
+use mks_logic::operation::Operation;
 use mks_logic::port::Role;
-use mks_logic::request::{Operation, Request};
+use mks_logic::request::Request;
 
 /// Runs with such a keyspace, percent.
 const DROPS_PERCENT: u64 = 12;

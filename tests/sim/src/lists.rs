@@ -12,13 +12,14 @@ use crate::site::Site;
 use crate::workloads::Kind;
 use crate::world::{Local, World};
 use bytes::Bytes;
-use mks_logic::event::{Input, ListJob, Reply};
+use mks_logic::answer::{Answer, Reply};
+use mks_logic::event::{Input, ListJob};
 use mks_logic::id::{Key, NodeId, Place};
 use mks_logic::list::{self, Interval, ListOp};
 use mks_logic::message::{Message, PageOutcome};
+use mks_logic::operation::Operation;
 use mks_logic::page::{Listing, Page, PageAsk, Show, Span};
 use mks_logic::quorum::Spread;
-use mks_logic::request::{Answer, Operation};
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;
 

@@ -4,11 +4,13 @@ use crate::drops::is_trial;
 use crate::invariants::Replied;
 use crate::mutation::Mutation;
 use crate::plan::MS;
+use crate::sessions;
+use crate::watchers;
 use crate::world::{Event, Local, World};
-use crate::{sessions, watchers};
+use mks_logic::answer::Reply;
 use mks_logic::event::{Input, Ticket};
 use mks_logic::id::NodeId;
-use mks_logic::request::{Reply, Request};
+use mks_logic::request::Request;
 
 impl World {
     /// Gives a node a request at once, or when its pause ends.

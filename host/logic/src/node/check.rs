@@ -3,9 +3,11 @@
 use super::Node;
 use super::guest::quarantine;
 use crate::context::Context;
+use crate::error::OpError;
 use crate::id::{Key, KeyspaceId};
+use crate::operation::{Item, Operation};
 use crate::page::{Show, Span};
-use crate::request::{Item, OpError, Operation, Request};
+use crate::request::Request;
 use crate::time::Now;
 use alloc::format;
 use bytes::Bytes;
@@ -17,11 +19,7 @@ impl Node {
             let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
             return Err(OpError::Forming { joined, expected });
         }
-        let bytes = request_bytes(request);
-        let operations = match &request.operation {
-            Operation::Batch { items } => items.len(),
-            _ => 1,
-        };
+        let (bytes, operations) = (request.bytes(), request.operation.count());
         // Alone, a request may exceed either: its own limits bound it, and it could never be served otherwise.
         let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
         let running = self.operations();
@@ -174,19 +172,4 @@ impl Node {
 
 fn too_large(what: &'static str, bytes: usize, max: usize) -> Result<(), OpError> {
     if bytes > max { Err(OpError::TooLarge { what, bytes: bytes as u64, max: max as u64 }) } else { Ok(()) }
-}
-
-/// Bytes of keys, values and contexts.
-pub(super) fn request_bytes(request: &Request) -> usize {
-    let of =
-        |key: &Key, value: Option<&Bytes>| key.partition_key.len() + key.sort_key.len() + value.map_or(0, Bytes::len);
-    let context = |context: &Option<Context>| context.as_ref().map_or(0, Context::bytes);
-    match &request.operation {
-        Operation::Put { key, value } => of(key, Some(value)) + context(&request.context),
-        Operation::Get { key } | Operation::Delete { key } => of(key, None) + context(&request.context),
-        Operation::Apply { key, operation: text } | Operation::View { key, question: text } => of(key, Some(text)),
-        Operation::Batch { items } => items.iter().map(|i| of(&i.key, i.value.as_ref()) + context(&i.context)).sum(),
-        Operation::List(listing) => listing.span.start.len() + listing.span.end.len(),
-        Operation::Watch(poll) => poll.span.start.len() + poll.span.end.len(),
-    }
 }

@@ -1,10 +1,12 @@
 //! Requests that are handed to an owner, because this node is none.
 
-use super::check::request_bytes;
 use super::{Kind, Node, Op, Step, Waiter};
+use crate::answer::Reply;
+use crate::error::OpError;
 use crate::id::{Incarnation, NodeId};
 use crate::message::{Message, Tag};
-use crate::request::{OpError, Operation, Reply, Request};
+use crate::operation::Operation;
+use crate::request::Request;
 use crate::time::MonoUs;
 use alloc::collections::BTreeSet;
 
@@ -67,7 +69,7 @@ impl Node {
         let tag = self.tag();
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         let message = Message::Forward { tag, request: request.clone(), remaining_ms, incarnation };
-        let bytes = request_bytes(&request);
+        let bytes = request.bytes();
         self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, tried, again } });
         self.send(step, to, message);
         Ok(())

@@ -9,17 +9,19 @@
 //! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver fails or is late, the read
 //! fails: clients of such keyspaces know no siblings, so a deletion among them could not be shown.
 
-use super::check::request_bytes;
 use super::recall::Recalled;
 use super::{JobFor, Kind, Node, Op, Step, Waiter};
+use crate::answer::{Answer, Reply};
 use crate::cluster::Keyspace;
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Apply, AskJob, Deed, Effect, JobId, Question, Told};
 use crate::id::Dot;
 use crate::message::Tag;
+use crate::operation::Operation;
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::replica;
-use crate::request::{Answer, OpError, Operation, Reply, Request};
+use crate::request::Request;
 use crate::time::{Hlc, MonoUs};
 use crate::version::{Version, value_digest};
 use alloc::boxed::Box;
@@ -100,7 +102,7 @@ impl Node {
         let quorum = if request.operation.reads() { (request.quorum, request.node_confirms) } else { (None, None) };
         let merges = matches!(request.operation, Operation::Get { .. });
         let read = self.read_op(key, quorum)?.began((step.now.mono_us, self.state.epoch)).telling_deletes(merges);
-        let (tag, bytes) = (self.tag(), request_bytes(&request));
+        let (tag, bytes) = (self.tag(), request.bytes());
         let kind = Kind::Guest(GuestOp { request, begun: step.now.mono_us, recalled, thinks: None });
         self.insert(tag, Op { waiter, deadline, bytes, kind });
         self.begin_read(step, Op { waiter: Waiter::Guest(tag), deadline, bytes: 0, kind: Kind::Read(read) });

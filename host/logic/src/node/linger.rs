@@ -4,9 +4,10 @@
 //! answered, a read until all that were asked did, both for a short time at most.
 
 use super::{Kind, Node, Op, Step, Waiter};
+use crate::answer::Reply;
+use crate::error::OpError;
 use crate::id::NodeId;
 use crate::message::{ReadOutcome, Tag, WriteOutcome};
-use crate::request::{OpError, Reply};
 
 /// How an operation ended, as far as it matters afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -41,6 +41,7 @@ mod watch;
 
 use crate::batch::BatchOp;
 use crate::cluster::State;
+use crate::error::OpError;
 use crate::event::{Effect, Input, JobId, Ticket};
 use crate::get::ReadOp;
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
@@ -51,7 +52,7 @@ use crate::member::{GossipSettings, Membership};
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::port::Resolve;
 use crate::put::WriteOp;
-use crate::request::{OpError, Request};
+use crate::request::Request;
 use crate::retry::{Handed, Memory, RequestId};
 use crate::time::{Clock, Clocks, Hlc, MonoUs, Now};
 use alloc::boxed::Box;

@@ -1,10 +1,10 @@
 //! Reads of one key that this node coordinates. [`crate::get`] decides which owners to ask.
 
 use super::{Kind, Node, Op, Step, Waiter};
+use crate::error::OpError;
 use crate::get;
 use crate::id::{Key, NodeId};
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
-use crate::request::OpError;
 use crate::time::{Hlc, MonoUs};
 use alloc::vec::Vec;
 

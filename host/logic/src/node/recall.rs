@@ -22,13 +22,15 @@ use super::own::WriteAsked;
 use super::{JobFor, Kind, Node, Op, Step, Waiter};
 use crate::cluster::{Keyspace, State, TableDigest};
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Apply, Deed};
 use crate::id::{Dot, Key, NodeId};
 use crate::message::{Message, Refused, Tag, WriteOutcome};
+use crate::operation::Operation;
 use crate::port::Durability;
 use crate::receipt::{KEPT_MS, ReceiptId};
 use crate::record::Record;
-use crate::request::{OpError, Operation, Request};
+use crate::request::Request;
 use crate::retry::RequestId;
 use crate::time::{Hlc, MonoUs};
 use crate::version::Version;
@@ -220,7 +222,7 @@ impl Node {
             )));
         }
         let op = RecallOp { request, key, id, claim: Hlc::ZERO, claims: 0, open: BTreeSet::new() };
-        let (tag, bytes) = (self.tag(), super::check::request_bytes(&op.request));
+        let (tag, bytes) = (self.tag(), op.request.bytes());
         self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Recall(op) });
         self.claim(step, tag, Hlc::ZERO);
         Ok(())

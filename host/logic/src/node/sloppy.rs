@@ -8,11 +8,11 @@
 use super::hints::KeepFor;
 use super::{Kind, Node, Op, Step, Waiter};
 use crate::cluster::Standing;
+use crate::error::OpError;
 use crate::event::{Hint, HintId};
 use crate::id::{Key, NodeId};
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::quorum::{OWNERS_MAX, Spread};
-use crate::request::OpError;
 use crate::version::{Version, value_digest};
 use alloc::collections::BTreeSet;
 use alloc::format;

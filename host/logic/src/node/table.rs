@@ -7,12 +7,12 @@
 
 use super::{Kind, Node, Op, Step};
 use crate::cluster::{State, TableDigest};
+use crate::error::OpError;
 use crate::get::ReadOp;
 use crate::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::message::Tag;
 use crate::put::Seats;
 use crate::quorum::Spread;
-use crate::request::OpError;
 use crate::time::Hlc;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,6 +1,7 @@
 //! A few nodes with disks and a network that delivers in order, unless a test cuts it.
 
 use super::{Node, NodeOptions, SyncFigures};
+use crate::answer::Reply;
 use crate::cluster::{Entry, State};
 use crate::digest::{Age, Range};
 use crate::event::{Effect, Input, MoveWork, Ticket, WriteJob};
@@ -14,7 +15,6 @@ use crate::message::{Message, ReadOutcome, Refused, WriteOutcome};
 use crate::moves;
 use crate::purge;
 use crate::replica::{absorb, find};
-use crate::request::Reply;
 use crate::scrub;
 use crate::sync::found;
 use crate::testing::{Disk, PARTITION_BITS, Rules, Tallies, formed, job, key, version};

@@ -1,7 +1,7 @@
 //! The kinds of errors: one table for gRPC, HTTP and `docs/errors.md`.
 
 use hyper::StatusCode;
-use mks_logic::event::OpError;
+use mks_logic::error::OpError;
 use mks_logic::port::TypeError;
 use tonic::Code;
 

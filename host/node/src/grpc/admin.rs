@@ -452,7 +452,7 @@ fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDefinition, F
 fn ring(state: &State) -> Result<&Ring, Fault> {
     state.ring.as_ref().ok_or_else(|| {
         let (joined, expected) = (state.members.len() as u32, state.expect);
-        mks_logic::event::OpError::Forming { joined, expected }.into()
+        mks_logic::error::OpError::Forming { joined, expected }.into()
     })
 }
 

@@ -14,7 +14,8 @@ use crate::trace::Span;
 use crate::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use mks_logic::event;
+use mks_logic::answer::Reply;
+use mks_logic::request;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
@@ -51,8 +52,8 @@ impl KvService {
     async fn ask<M>(
         &self,
         request: Request<M>,
-        check: impl FnOnce(Checker<'_>, M) -> Result<event::Request, Fault>,
-    ) -> Result<(event::Reply, Seals), Fault> {
+        check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
+    ) -> Result<(Reply, Seals), Fault> {
         let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
         // Clients with a retry policy add it from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");

@@ -1,9 +1,8 @@
 //! Keys and values: raw bodies under `/v1`, and `/get` and `/set` for a first try with a browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
-use super::origin;
 use super::params::{Params, keyspace_and_key, token_of};
-use super::{BODY_TIMEOUT, Called};
+use super::{BODY_TIMEOUT, Called, origin};
 use crate::fault::{Fault, Reason};
 use crate::grpc::convert::{self, Checker, check};
 use crate::handle::Handle;
@@ -21,7 +20,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use mks_logic::event::{self, OpError};
+use mks_logic::error::OpError;
+use mks_logic::request;
 use mks_proto::context_text;
 use mks_proto::v1::{
     DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,
@@ -163,7 +163,7 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
 async fn write(
     handle: &Handle,
     caller: &Caller,
-    make: impl FnOnce(Checker<'_>) -> Result<event::Request, Fault>,
+    make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Refusal> {
     let request = check(handle, caller, make)?;
     let seals = handle.seals(&request);

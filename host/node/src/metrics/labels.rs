@@ -1,7 +1,7 @@
 //! The closed sets of labels: a figure for each exists from the start, so that absence never means zero.
 
-use mks_logic::event::{Answer, OpError, Operation, Reply, Request};
-use mks_logic::page::Listing;
+use mks_logic::answer::{Answer, Reply};
+use mks_logic::error::OpError;
 use mks_logic::port::TypeError;
 
 /// Names and values.
@@ -41,30 +41,6 @@ macro_rules! label {
         }
     };
 }
-
-label!(
-    /// What a client asked for.
-    Kind, "kind", 9, {
-        /// A put.
-        Put = "put",
-        /// A get.
-        Get = "get",
-        /// A delete.
-        Delete = "delete",
-        /// A batch, counted once.
-        Batch = "batch",
-        /// An operation on a data type.
-        Apply = "apply",
-        /// A question to a data type.
-        View = "view",
-        /// A page of a range.
-        Range = "range",
-        /// A page of a scan.
-        Scan = "scan",
-        /// A page of changes for a watcher.
-        Watch = "watch",
-    }
-);
 
 label!(
     /// How an operation ended.
@@ -107,25 +83,6 @@ label!(
         Gossip = "gossip",
     }
 );
-
-impl Kind {
-    /// What `request` asks for. `None`: it waits for changes, so its time is no latency.
-    #[must_use]
-    pub const fn of(request: &Request) -> Option<Self> {
-        Some(match &request.operation {
-            Operation::Put { .. } => Self::Put,
-            Operation::Get { .. } => Self::Get,
-            Operation::Delete { .. } => Self::Delete,
-            Operation::Batch { .. } => Self::Batch,
-            Operation::Apply { .. } => Self::Apply,
-            Operation::View { .. } => Self::View,
-            Operation::List(Listing { scans: false, .. }) => Self::Range,
-            Operation::List(_) => Self::Scan,
-            Operation::Watch(poll) if poll.waits => return None,
-            Operation::Watch(_) => Self::Watch,
-        })
-    }
-}
 
 impl Outcome {
     /// How the operation behind `reply` ended.

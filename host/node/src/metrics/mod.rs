@@ -14,7 +14,7 @@ mod shadows;
 mod sync;
 
 pub use format::Format;
-pub use labels::{Kind, Outcome, Surface};
+pub use labels::{Outcome, Surface};
 pub(crate) use scrape::plain;
 pub use scrape::{Sample, SampleKind, resident_bytes};
 pub(crate) use scrub::disk_faults;
@@ -23,10 +23,11 @@ pub(crate) use shadows::shadow_samples;
 use crate::gossip::DropReason;
 use histogram::Histogram;
 use labels::{Labels, each};
+use mks_logic::answer::Reply;
 use mks_logic::cluster::State;
-use mks_logic::event::Reply;
 use mks_logic::member::Dropped;
 use mks_logic::node::{Figures, ScrubFigures, Sealing, SyncFigures};
+use mks_logic::operation::OperationKind;
 use mks_logic::port::Store;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
@@ -42,8 +43,8 @@ use std::time::{Duration, Instant};
 /// Everything that this process counts. Shared by all of it; every method may be called from any thread.
 pub struct Metrics {
     started: Instant,
-    operations: [[Counter; Outcome::ALL.len()]; Kind::ALL.len()],
-    latency: [Histogram; Kind::ALL.len()],
+    operations: [[Counter; Outcome::ALL.len()]; OperationKind::ALL.len()],
+    latency: [Histogram; OperationKind::ALL.len()],
     malformed: [Counter; Surface::ALL.len()],
     gossip_dropped: [Counter; DropReason::ALL.len()],
     gossip_disbelieved: [Counter; Dropped::ALL.len()],
@@ -156,13 +157,13 @@ impl Metrics {
     }
 
     /// An operation that this node coordinated is answered.
-    pub fn operation(&self, kind: Kind, outcome: Outcome, latency_us: u64) {
+    pub fn operation(&self, kind: OperationKind, outcome: Outcome, latency_us: u64) {
         self.operations[kind as usize][outcome as usize].inc();
         self.latency[kind as usize].observe(latency_us);
     }
 
     /// Like [`Self::operation`], with the outcome that `reply` shows.
-    pub fn reply(&self, kind: Kind, reply: &Reply, latency_us: u64) {
+    pub fn reply(&self, kind: OperationKind, reply: &Reply, latency_us: u64) {
         self.operation(kind, Outcome::of(reply), latency_us);
     }
 
@@ -365,25 +366,25 @@ where
     each(all, |value| family.get_or_create_owned(&labels(value)))
 }
 
-fn operations(registry: &mut Registry) -> [[Counter; Outcome::ALL.len()]; Kind::ALL.len()] {
+fn operations(registry: &mut Registry) -> [[Counter; Outcome::ALL.len()]; OperationKind::ALL.len()] {
     let family = Family::<Labels<2>, Counter>::default();
     registry.register("operations", "Operations that this node coordinated, by kind and outcome", family.clone());
-    each(Kind::ALL, |kind| {
+    each(OperationKind::ALL, |kind| {
         each(Outcome::ALL, |outcome| {
-            let ([kind], [outcome]) = (kind.labels(), outcome.labels());
-            family.get_or_create_owned(&[kind, outcome])
+            let [outcome] = outcome.labels();
+            family.get_or_create_owned(&[("kind", kind.name()), outcome])
         })
     })
 }
 
-fn latency(registry: &mut Registry) -> [Histogram; Kind::ALL.len()] {
+fn latency(registry: &mut Registry) -> [Histogram; OperationKind::ALL.len()] {
     let family = Family::<Labels<1>, Histogram, fn() -> Histogram>::new_with_constructor(Histogram::latency);
     registry.register(
         "operation_seconds",
         "Seconds from the arrival of an operation at its coordinator to the reply",
         family.clone(),
     );
-    each(Kind::ALL, |kind| family.get_or_create_owned(&kind.labels()))
+    each(OperationKind::ALL, |kind| family.get_or_create_owned(&[("kind", kind.name())]))
 }
 
 fn commits(registry: &mut Registry) -> Histogram {
@@ -402,19 +403,24 @@ fn raise<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::event::{Answer, OpError};
+    use mks_logic::answer::Answer;
+    use mks_logic::error::OpError;
     use mks_logic::time::Hlc;
 
     #[test]
     fn what_is_counted_is_shown() {
         let metrics = Metrics::new();
-        metrics.reply(Kind::Put, &Ok(Answer::Written { written: Hlc::ZERO, acks: 2, hints: 0, context: None }), 150);
         metrics.reply(
-            Kind::Get,
+            OperationKind::Put,
+            &Ok(Answer::Written { written: Hlc::ZERO, acks: 2, hints: 0, context: None }),
+            150,
+        );
+        metrics.reply(
+            OperationKind::Get,
             &Ok(Answer::Found { versions: Vec::new(), context: None, latest: mks_logic::time::Hlc::ZERO }),
             90,
         );
-        metrics.reply(Kind::Get, &Err(OpError::NoOwner), 90);
+        metrics.reply(OperationKind::Get, &Err(OpError::NoOwner), 90);
         metrics.peer_sent(5);
         metrics.commit(3);
         metrics.gossip_dropped(DropReason::Replayed);

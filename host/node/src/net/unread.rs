@@ -7,7 +7,7 @@
 use super::Intake;
 use super::intake::SMALL_BYTES;
 use crate::fault::{Fault, Reason};
-use mks_logic::event::{Answer, Reply};
+use mks_logic::answer::{Answer, Reply};
 use mks_logic::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

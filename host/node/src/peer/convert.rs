@@ -220,8 +220,9 @@ fn refused_from_wire(number: u32) -> Result<Refused, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::event::{Operation, Request};
     use mks_logic::id::Dot;
+    use mks_logic::operation::Operation;
+    use mks_logic::request::Request;
     use mks_logic::version::value_digest;
 
     fn recalls(tag: Tag, key: &Key, version: &Version) -> [Message; 3] {
@@ -296,7 +297,7 @@ mod tests {
             Message::Found { tag, outcome: ReadOutcome::Digest(1) },
             Message::Found { tag, outcome: ReadOutcome::StaleEpoch { current: Epoch(9) } },
             Message::Forward { tag, request, remaining_ms: 77, incarnation: Incarnation(3) },
-            Message::Forwarded { tag, reply: Err(mks_logic::event::OpError::NoOwner) },
+            Message::Forwarded { tag, reply: Err(mks_logic::error::OpError::NoOwner) },
         ]);
         samples.extend(outcomes().map(|outcome| Message::Written { tag, outcome }));
         samples.extend(list::samples(tag));

@@ -3,11 +3,14 @@
 
 use super::convert::{span_from_wire, span_to_wire};
 use bytes::Bytes;
+use mks_logic::answer::{Answer, Reply};
 use mks_logic::context::Context;
-use mks_logic::event::{Answer, Item, OpError, Operation, Reply, Request};
+use mks_logic::error::OpError;
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::operation::{Item, Operation};
 use mks_logic::page::{Listed, Listing, Show, Span};
 use mks_logic::port::{Durability, ResolverHash, TypeError};
+use mks_logic::request::Request;
 use mks_logic::session::Session;
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;

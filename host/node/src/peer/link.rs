@@ -124,7 +124,7 @@ impl Load {
 }
 
 fn weight(message: &Message) -> usize {
-    use mks_logic::event::{Answer, Operation};
+    use mks_logic::answer::Answer;
     use mks_logic::message::{PageOutcome, ReadOutcome, WriteOutcome};
     let value = |version: &mks_logic::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
     64 + match message {
@@ -133,12 +133,7 @@ fn weight(message: &Message) -> usize {
         | Message::Written { outcome: WriteOutcome::Recalled(Some((_, record))), .. } => {
             record.versions().iter().map(value).sum::<usize>() + record.past().bytes()
         }
-        Message::Forward { request, .. } => match &request.operation {
-            Operation::Put { value, .. } => value.len(),
-            Operation::Apply { operation: text, .. } | Operation::View { question: text, .. } => text.len(),
-            Operation::Get { .. } | Operation::Delete { .. } | Operation::Batch { .. } => 0,
-            Operation::List(_) | Operation::Watch(_) => 0,
-        },
+        Message::Forward { request, .. } => request.bytes(),
         Message::Sync { ask, .. } => ask.bytes(),
         Message::Synced { answer, .. } => answer.bytes(),
         Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
@@ -255,12 +250,11 @@ fn frames(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::FRAME_BYTES_LIMIT;
-    use crate::peer::VALUE_BYTES_MAX;
+    use crate::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
     use bytes::Bytes;
+    use mks_logic::answer::Answer;
     use mks_logic::cluster::TableDigest;
     use mks_logic::context::Context;
-    use mks_logic::event::Answer;
     use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
     use mks_logic::message::Tag;
     use mks_logic::port::Durability;

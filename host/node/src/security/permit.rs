@@ -12,7 +12,8 @@ use crate::clock::wall_ms;
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::access::{Credential, Mode, Right, Rights};
 use mks_logic::cluster::{NAME_BYTES_MAX, State};
-use mks_logic::event::OpError;
+use mks_logic::error::OpError;
+use mks_logic::operation::OperationKind;
 use std::sync::atomic::Ordering;
 
 /// An operation on a keyspace: its name in the audit log, and the right that it needs.
@@ -20,16 +21,14 @@ use std::sync::atomic::Ordering;
 pub(crate) struct Action(&'static str, Right);
 
 impl Action {
-    pub(crate) const GET: Self = Self("get", Right::Read);
-    pub(crate) const VIEW: Self = Self("view", Right::Read);
-    pub(crate) const RANGE: Self = Self("range", Right::Read);
-    pub(crate) const SCAN: Self = Self("scan", Right::Read);
-    pub(crate) const WATCH: Self = Self("watch", Right::Read);
     pub(crate) const LOCATE: Self = Self("locate", Right::Read);
-    pub(crate) const PUT: Self = Self("put", Right::Write);
-    pub(crate) const DELETE: Self = Self("delete", Right::Write);
-    pub(crate) const APPLY: Self = Self("apply", Right::Write);
     pub(crate) const CONFIGURE: Self = Self("configure", Right::Admin);
+}
+
+impl From<OperationKind> for Action {
+    fn from(kind: OperationKind) -> Self {
+        Self(kind.name(), kind.right())
+    }
 }
 
 /// The rights of a caller in one state. It must not be kept across a wait.

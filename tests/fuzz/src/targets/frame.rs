@@ -3,13 +3,15 @@
 use super::{past, request_of, version};
 use bytes::Bytes;
 use mks::peer::convert::{from_wire, to_wire};
+use mks_logic::answer::Answer;
 use mks_logic::cluster::TableDigest;
 use mks_logic::context::Context;
 use mks_logic::digest::{Age, Range};
-use mks_logic::event::{Answer, OpError, Operation};
+use mks_logic::error::OpError;
 use mks_logic::exchange::{List, Prints, Sketch, SyncAnswer, SyncAsk, SyncRefused};
 use mks_logic::id::{BUCKETS, Epoch, Incarnation, Key, KeyspaceId, PartitionId};
 use mks_logic::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use mks_logic::operation::Operation;
 use mks_logic::port::Durability;
 use mks_logic::receipt::ReceiptId;
 use mks_logic::record::Record;

@@ -24,9 +24,10 @@ pub mod token;
 
 use bytes::Bytes;
 use mks_logic::context::Context;
-#[cfg(feature = "node")]
-use mks_logic::event::{Operation, Request};
 use mks_logic::id::{Dot, Epoch, Incarnation, NodeId};
+#[cfg(feature = "node")]
+use mks_logic::operation::Operation;
+use mks_logic::request::Request;
 use mks_logic::time::Hlc;
 use mks_logic::version::{Version, value_digest};
 

@@ -4,11 +4,11 @@
 use super::{Invariant, Replied, Verdict, stands};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
+use mks_logic::answer::Answer;
 use mks_logic::context::Context;
 use mks_logic::id::NodeId;
 use mks_logic::limits::Limits;
 use mks_logic::port::Durability;
-use mks_logic::request::Answer;
 use mks_logic::time::Hlc;
 
 #[derive(Debug, Default)]

@@ -3,7 +3,8 @@
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::request::{Answer, Operation};
+use mks_logic::answer::Answer;
+use mks_logic::operation::Operation;
 
 #[derive(Debug, Default)]
 pub(super) struct Ranges;

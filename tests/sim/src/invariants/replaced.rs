@@ -6,7 +6,7 @@ use crate::drops::{NAME, is_trial};
 use crate::site::{Phase, Site};
 use mks_logic::event::{Effect, Input, Ticket};
 use mks_logic::id::{KeyspaceId, NodeId};
-use mks_logic::request::Operation;
+use mks_logic::operation::Operation;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -4,7 +4,8 @@ use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::sessions::SessionRead;
 use crate::site::Site;
-use mks_logic::request::{Answer, OpError, Reply};
+use mks_logic::answer::{Answer, Reply};
+use mks_logic::error::OpError;
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions;

@@ -5,9 +5,9 @@
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
+use mks_logic::answer::Answer;
 use mks_logic::event::{Effect, MoveJob, MoveWork, WriteJob};
 use mks_logic::id::NodeId;
-use mks_logic::request::Answer;
 use mks_logic::time::Hlc;
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use crate::history::Saw;
 use bytes::Bytes;
 use mks_logic::context::Context;
 use mks_logic::id::Key;
-use mks_logic::request::Operation;
+use mks_logic::operation::Operation;
 use std::collections::BTreeMap;
 
 /// Which workload.

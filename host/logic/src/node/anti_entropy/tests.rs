@@ -1,11 +1,13 @@
 //! Owners become equal, by the schedule and on demand, whatever is cut meanwhile.
 
 use super::*;
-use crate::event::{Input, Operation, Request, Ticket};
+use crate::event::{Input, Ticket};
 use crate::exchange::SyncRefused;
 use crate::id::Epoch;
 use crate::limits::Limits;
 use crate::node::town::Town;
+use crate::operation::Operation;
+use crate::request::Request;
 use crate::testing::{LWW, PARTITION_BITS, Rules, formed, key, owners};
 use crate::time::Hlc;
 use alloc::sync::Arc;

@@ -1,16 +1,18 @@
 //! One partition comes, another one goes: step by step, in a town of a few nodes. Under faults: `tests/sim`.
 
 use super::*;
+use crate::answer::Answer;
 use crate::cluster::{Copies, Keyspace, Standing, Wish};
 use crate::context::Context;
-use crate::event::{Input, Operation, Request, Ticket, WriteJob};
+use crate::event::{Input, Ticket, WriteJob};
 use crate::id::Key;
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::node::town::Town;
+use crate::operation::Operation;
 use crate::port::{Durability, Read as _, StoreError, Table};
 use crate::replica::absorb;
-use crate::request::Answer;
+use crate::request::Request;
 use crate::testing::{FIRST, LWW, PARTITION_BITS, Rules, job, key, version};
 use crate::time::Hlc;
 use crate::version::Version;

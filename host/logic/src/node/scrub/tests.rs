@@ -1,15 +1,17 @@
 //! A disk that lies is found by the schedule, by an operator and by clients, and the other owners mend it.
 
 use super::*;
+use crate::answer::{Answer, Reply};
 use crate::cluster::Standing;
-use crate::event::{Input, Operation, Request, Ticket, WriteJob};
+use crate::event::{Input, Ticket, WriteJob};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::node::town::Town;
+use crate::operation::Operation;
 use crate::port::{Change, Durability, Store, Table};
 use crate::record::Record;
 use crate::replica::absorb;
-use crate::request::{Answer, Reply};
+use crate::request::Request;
 use crate::testing::{PARTITION_BITS, Rules, job, key, version};
 use crate::time::Hlc;
 use crate::version::Version;

@@ -1,11 +1,14 @@
 //! Writes of causal keyspaces, from their own disk to the other owners.
 
 use super::solo::{Solo, own_write, reply, sends, tag};
+use crate::answer::{Answer, Reply};
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Effect, HintJob, HintWork, Input};
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::message::{Message, Refused, WriteOutcome};
-use crate::request::{Answer, Item, OpError, Operation, Reply, Request};
+use crate::operation::{Item, Operation};
+use crate::request::Request;
 use crate::testing::{CARTS, formed, key, owners, stranger};
 use crate::time::Hlc;
 use bytes::Bytes;

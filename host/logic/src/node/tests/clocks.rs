@@ -1,9 +1,12 @@
 //! Claims about clocks that are wrong, and about clocks that were set back.
 
 use super::solo::{Solo, own_write, reply, sends, stamp, tag, write_of};
-use crate::event::{Effect, Input, OpError, Operation, Request};
+use crate::error::OpError;
+use crate::event::{Effect, Input};
 use crate::id::{Epoch, NodeId};
 use crate::message::{Message, Refused, WriteOutcome};
+use crate::operation::Operation;
+use crate::request::Request;
 use crate::testing::{formed, key, version};
 use crate::time::{AHEAD_MAX_MS, Clocks, Hlc};
 use bytes::Bytes;

@@ -1,12 +1,16 @@
 //! Claims about the side that serves clients.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag, write_of};
+use crate::answer::{Answer, Reply};
 use crate::cluster::Standing;
-use crate::event::{Answer, Effect, Input, Item, OpError, Operation, Reply, Request};
+use crate::error::OpError;
+use crate::event::{Effect, Input};
 use crate::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
+use crate::operation::{Item, Operation};
 use crate::record::Record;
+use crate::request::Request;
 use crate::testing::{FIRST, Rules, formed, key, owners, stranger, version};
 use crate::time::Hlc;
 use alloc::collections::BTreeMap;

@@ -1,13 +1,16 @@
 //! Operations and questions of clients to data types, at one node.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
+use crate::answer::Answer;
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Deed, Effect, Input, Question, Told, WriteJob};
 use crate::id::{Incarnation, Key, NodeId};
 use crate::message::{Message, ReadOutcome, Refused, WriteOutcome};
+use crate::operation::Operation;
 use crate::port::TypeError;
 use crate::record::Record;
-use crate::request::{Answer, OpError, Operation, Request};
+use crate::request::Request;
 use crate::testing::{TALLIES, formed, key, stranger, version};
 use crate::time::Hlc;
 use bytes::Bytes;

@@ -1,13 +1,15 @@
 //! Claims about writes kept for owners that did not take them.
 
 use super::solo::{Solo, reply, sends, stamp, tag};
-use crate::event::{Effect, HintWork, Input, Operation, Request};
+use crate::event::{Effect, HintWork, Input};
 use crate::hint;
 use crate::id::{Epoch, NodeId};
 use crate::limits::Limits;
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::node::HintDropped;
+use crate::operation::Operation;
 use crate::port::{Change, Durability, Store, StoreError, Table};
+use crate::request::Request;
 use crate::testing::{Disk, PARTITION_BITS, formed, key};
 use crate::version::Version;
 use bytes::Bytes;

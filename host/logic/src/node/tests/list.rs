@@ -1,14 +1,17 @@
 //! Claims about pages of keys: three nodes with disks that lack some of the writes.
 
-use crate::event::{Input, Item, Operation, Request, Ticket, WriteJob};
+use crate::answer::{Answer, Reply};
+use crate::error::OpError;
+use crate::event::{Input, Ticket, WriteJob};
 use crate::id::{Key, KeyspaceId, NodeId};
 use crate::limits::Limits;
 use crate::message::WriteOutcome;
 use crate::node::town::Town;
+use crate::operation::{Item, Operation};
 use crate::page::{Listed, Listing, Show, Span};
 use crate::port::{BACK_ROWS, ResolverHash, Role};
 use crate::replica::absorb;
-use crate::request::{Answer, OpError, Reply};
+use crate::request::Request;
 use crate::testing::{
     CARTS, LWW, PARTITION_BITS, Rules, TALLIES, TALLY_CODE, UNION_CODE, UNIONS, WORDS, WORDS_CODE, job, key, version,
 };
@@ -207,7 +210,7 @@ fn nodes_of_the_last_release_are_named_where_they_are_needed() {
     named.sort_unstable();
     assert_eq!(named, nodes);
     let text = OpError::NotUpgraded { nodes }.to_string();
-    assert!(text.contains("n2, n3 run a release without ranges") && text.contains("Upgrade n2, n3"), "{text}");
+    assert!(text.contains("n2, n3 run a release that does not support") && text.contains("Upgrade n2, n3"), "{text}");
 }
 
 #[test]

@@ -1,14 +1,17 @@
 //! Reads that a resolver merges, at one node.
 
 use super::solo::{Solo, own_read, reply, sends};
+use crate::answer::Answer;
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{AskJob, Effect, Input, Question, Told};
 use crate::id::{Key, NodeId};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome};
+use crate::operation::Operation;
 use crate::port::{Merged, ResolveError};
 use crate::record::Record;
-use crate::request::{Answer, OpError, Operation, Request};
+use crate::request::Request;
 use crate::testing::{UNIONS, WORDS, formed, key, version};
 use crate::time::Hlc;
 use crate::version::Version;

@@ -1,11 +1,13 @@
 //! Writes that arrive late keep their place in the order of their key.
 
-use crate::event::{Answer, Input, Operation, Request, Ticket};
+use crate::answer::{Answer, Reply};
+use crate::event::{Input, Ticket};
 use crate::id::NodeId;
 use crate::limits::Limits;
 use crate::message::Message;
 use crate::node::town::Town;
-use crate::request::Reply;
+use crate::operation::Operation;
+use crate::request::Request;
 use crate::testing::key;
 use alloc::collections::VecDeque;
 

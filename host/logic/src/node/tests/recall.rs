@@ -1,13 +1,16 @@
 //! Retries of operations on data types: an owner that gets one asks the others before it applies anything.
 
 use super::solo::{BIRTH_MS, Solo, own_write, reply, sends, tag};
+use crate::answer::Answer;
 use crate::cluster::{Addresses, Entry, Openings, State, Wish};
+use crate::error::OpError;
 use crate::event::{Deed, Effect, Input};
 use crate::id::{Key, NodeId};
 use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::operation::Operation;
 use crate::receipt::{KEPT_MS, ReceiptId};
 use crate::record::Record;
-use crate::request::{Answer, OpError, Operation, Request};
+use crate::request::Request;
 use crate::testing::{TALLIES, formed, key, version};
 use crate::time::Hlc;
 

@@ -1,13 +1,15 @@
 //! Claims about what reads mend after their reply.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag};
-use crate::event::{Effect, Input, Operation, Request};
+use crate::event::{Effect, Input};
 use crate::id::NodeId;
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Tag, Want, WriteOutcome};
 use crate::node::Figures;
+use crate::operation::Operation;
 use crate::port::Durability;
 use crate::record::Record;
+use crate::request::Request;
 use crate::testing::{formed, key, version};
 use crate::version::Version;
 

@@ -2,11 +2,13 @@
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::context::Context;
+use crate::error::OpError;
 use crate::event::{Effect, Input};
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::message::{Message, ReadOutcome, WriteOutcome};
+use crate::operation::Operation;
 use crate::record::Record;
-use crate::request::{OpError, Operation, Request};
+use crate::request::Request;
 use crate::testing::{CARTS, formed, key, stranger};
 
 fn put(key: Key, value: &'static str) -> Request {

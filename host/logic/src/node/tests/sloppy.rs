@@ -1,14 +1,18 @@
 //! Claims about writes for which other nodes stand in for owners.
 
 use super::solo::{Solo, own_read, reply, sends, tag};
+use crate::answer::{Answer, Reply};
 use crate::cluster::{Standing, State, TableDigest};
 use crate::context::Context;
-use crate::event::{Answer, Effect, HintJob, HintOutcome, HintWork, Input, OpError, Operation, Reply, Request};
+use crate::error::OpError;
+use crate::event::{Effect, HintJob, HintOutcome, HintWork, Input};
 use crate::id::{Key, NodeId};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Tag, WriteOutcome};
+use crate::operation::Operation;
 use crate::port::Durability;
 use crate::record::Record;
+use crate::request::Request;
 use crate::ring::{Candidate, Ring};
 use crate::testing::{PARTITION_BITS, formed, key, owners};
 use crate::version::Version;

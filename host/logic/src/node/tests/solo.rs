@@ -1,12 +1,14 @@
 //! One node, fed by hand.
 
+use crate::answer::Reply;
 use crate::cluster::{State, TableDigest};
-use crate::event::{Effect, Input, JobId, Reply, Request, SealJob, SealOutcome, SealWork, Ticket};
+use crate::event::{Effect, Input, JobId, SealJob, SealOutcome, SealWork, Ticket};
 use crate::id::{Key, NodeId};
 use crate::limits::Limits;
 use crate::member::GossipSettings;
 use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::node::{Node, NodeOptions};
+use crate::request::Request;
 use crate::testing::Rules;
 use crate::time::{Hlc, Now};
 use crate::version::Version;

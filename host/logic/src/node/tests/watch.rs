@@ -1,12 +1,15 @@
 //! Claims about watches, on three nodes.
 
 use super::list::{all, note, write};
-use crate::event::{Input, Operation, Request, Ticket};
+use crate::answer::{Answer, Reply};
+use crate::error::OpError;
+use crate::event::{Input, Ticket};
 use crate::id::NodeId;
 use crate::limits::Limits;
 use crate::node::town::Town;
+use crate::operation::Operation;
 use crate::page::Show;
-use crate::request::{Answer, OpError, Reply};
+use crate::request::Request;
 use crate::testing::{LWW, key};
 use crate::watch::{Cursor, Poll, Polled};
 

@@ -2,13 +2,15 @@
 
 use super::*;
 use crate::context::Context;
-use crate::event::{HintWork, Input, Operation, Request, Ticket, WriteJob};
+use crate::event::{HintWork, Input, Ticket, WriteJob};
 use crate::hint;
 use crate::limits::Limits;
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::node::town::Town;
+use crate::operation::Operation;
 use crate::port::Durability;
 use crate::replica::absorb;
+use crate::request::Request;
 use crate::testing::{PARTITION_BITS, Rules, job, key, version};
 
 fn limits() -> Limits {

@@ -49,7 +49,7 @@ impl AdminService {
         if !keyspace.typed() || !state.keyspaces.get(&id).is_some_and(is_new) {
             return Ok(());
         }
-        let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::event::OpError::NotAdmitted)?;
+        let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::error::OpError::NotAdmitted)?;
         let (plugins, store) = (Arc::clone(&self.handle.plugins), Arc::clone(&opened.store));
         let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, code));
         let tried = tried.await.map_err(|_| Fault::wrong_answer())?;

@@ -10,10 +10,12 @@ use crate::token::{BadToken, Tokens};
 use bytes::Bytes;
 use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
 use mks_logic::context::Context;
-use mks_logic::event::{Item, OpError, Operation, Request};
+use mks_logic::error::OpError;
 use mks_logic::id::{Key, KeyspaceId};
 use mks_logic::limits::Limits;
+use mks_logic::operation::{Item, Operation, OperationKind};
 use mks_logic::port;
+use mks_logic::request::Request;
 use mks_logic::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
@@ -66,7 +68,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(Action::PUT, request.key)?;
+        let (key, keyspace) = self.key(OperationKind::Put, request.key)?;
         self.value_size(&request.value)?;
         let options = request.options.unwrap_or_default();
         let context = self.context(&options.context, &key, keyspace)?;
@@ -77,7 +79,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(Action::DELETE, request.key)?;
+        let (key, keyspace) = self.key(OperationKind::Delete, request.key)?;
         let options = request.options.unwrap_or_default();
         if options.ttl_ms.is_some() || options.expires_ms.is_some() {
             return Err(Fault::invalid("ttl_ms or expires_ms is set on a delete, which has no lifetime; leave it out"));
@@ -90,14 +92,14 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(Action::GET, request.key)?;
+        let (key, keyspace) = self.key(OperationKind::Get, request.key)?;
         self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
     }
 
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(Action::VIEW, request.key)?;
+        let (key, keyspace) = self.key(OperationKind::View, request.key)?;
         size("the question", request.question.len(), self.limits.value_bytes_max)?;
         let operation = Operation::View { key, question: request.question };
         self.read(operation, request.options.unwrap_or_default(), keyspace)
@@ -106,7 +108,7 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// What is wrong with the request; nothing was started.
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
-        let (key, keyspace) = self.key(Action::APPLY, request.key)?;
+        let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
         let options = request.options.unwrap_or_default();
         if !options.context.is_empty() {
@@ -191,7 +193,7 @@ impl<'a> Checker<'a> {
     ///
     /// # Errors
     /// When a part is missing, empty or too long, or there is no such keyspace.
-    pub(crate) fn key(self, action: Action, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
+    pub(crate) fn key(self, action: impl Into<Action>, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
         let key = key.ok_or_else(|| Fault::invalid("the key is missing"))?;
         let (id, keyspace) = self.keyspace(action, &key.keyspace)?;
         if key.partition_key.is_empty() {
@@ -203,9 +205,9 @@ impl<'a> Checker<'a> {
     }
 
     /// Every request finds its keyspace here, so none can miss the check of its right.
-    fn keyspace(self, action: Action, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
+    fn keyspace(self, action: impl Into<Action>, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
         let name = if name.is_empty() { DEFAULT_KEYSPACE } else { name };
-        self.permit.map_or(Ok(()), |permit| permit.require(action, name))?;
+        self.permit.map_or(Ok(()), |permit| permit.require(action.into(), name))?;
         if let Some(found) = self.state.keyspace(name) {
             return Ok(found);
         }
@@ -218,7 +220,7 @@ impl<'a> Checker<'a> {
     }
 
     fn item(self, item: v1::BatchItem) -> Result<(Item, &'a Keyspace), Fault> {
-        let action = if item.value.is_some() { Action::PUT } else { Action::DELETE };
+        let action = if item.value.is_some() { OperationKind::Put } else { OperationKind::Delete };
         let (key, keyspace) = self.key(action, item.key)?;
         if let Some(value) = &item.value {
             self.value_size(value)?;

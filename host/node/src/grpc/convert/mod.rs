@@ -12,7 +12,7 @@ pub use timeout::timeout_of;
 use crate::fault::{Fault, Reason};
 use crate::token::Seals;
 use bytes::Bytes;
-use mks_logic::event::{Answer, Reply};
+use mks_logic::answer::{Answer, Reply};
 use mks_logic::time::Hlc;
 use mks_logic::version;
 use mks_proto::v1::{

@@ -5,11 +5,11 @@ use crate::fault::{Fault, Reason};
 use crate::security::audit::{Event, Line};
 use crate::security::caller::Caller;
 use crate::security::rates::{Cost, Exceeded};
-use bytes::Bytes;
 use futures_util::stream::{BoxStream, Stream, StreamExt as _, try_unfold};
+use mks_logic::answer::{Answer, Reply};
 use mks_logic::cluster::access::{RateLimits, matches_pattern};
-use mks_logic::event::{Answer, Operation, Reply};
-use mks_logic::id::{Key, KeyspaceId};
+use mks_logic::id::KeyspaceId;
+use mks_logic::operation::{Access, Operation};
 use mks_logic::page::Listed;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,52 +18,20 @@ use std::time::{Duration, Instant};
 /// A throttled stream looks at its user's limits again after this time at the latest.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// One key or one span of a request.
-struct Touch<'a> {
-    action: Action,
-    keyspace: KeyspaceId,
-    key: Option<&'a Key>,
-    bytes: usize,
-}
-
-fn for_each_touch(operation: &Operation, mut visit: impl FnMut(Touch<'_>)) {
-    fn of_key<'a>(action: Action, key: &'a Key, payload: Option<&Bytes>) -> Touch<'a> {
-        let bytes = key.partition_key.len() + key.sort_key.len() + payload.map_or(0, Bytes::len);
-        Touch { action, keyspace: key.keyspace, key: Some(key), bytes }
-    }
-    let of_span = |action, keyspace| Touch { action, keyspace, key: None, bytes: 0 };
-    match operation {
-        Operation::Get { key } => visit(of_key(Action::GET, key, None)),
-        Operation::Put { key, value } => visit(of_key(Action::PUT, key, Some(value))),
-        Operation::Delete { key } => visit(of_key(Action::DELETE, key, None)),
-        Operation::Apply { key, operation } => visit(of_key(Action::APPLY, key, Some(operation))),
-        Operation::View { key, question } => visit(of_key(Action::VIEW, key, Some(question))),
-        Operation::List(listing) if listing.scans => visit(of_span(Action::SCAN, listing.span.keyspace)),
-        Operation::List(listing) => visit(of_span(Action::RANGE, listing.span.keyspace)),
-        Operation::Watch(poll) => visit(of_span(Action::WATCH, poll.span.keyspace)),
-        Operation::Batch { items } => {
-            for item in items {
-                let action = if item.value.is_some() { Action::PUT } else { Action::DELETE };
-                visit(of_key(action, &item.key, item.value.as_ref()));
-            }
-        }
-    }
-}
-
 impl Permit<'_> {
     /// Applies the user's rate limits to a checked operation, and audits it if its keyspace is in `audit.data`.
     pub(crate) fn start(&self, operation: &Operation) -> Result<(), Fault> {
         let cost = || {
             let mut cost = Cost::default();
-            for_each_touch(operation, |touch| {
+            operation.for_each_access(|access| {
                 cost.operations += 1;
-                cost.bytes += touch.bytes;
+                cost.bytes += access.bytes;
             });
             cost
         };
         self.spend(cost).map_err(|exceeded| self.rate_limited(exceeded))?;
         if !self.caller.security().settings.audit.data.is_empty() {
-            for_each_touch(operation, |touch| self.audit(&touch));
+            operation.for_each_access(|access| self.audit(access));
         }
         Ok(())
     }
@@ -85,11 +53,11 @@ impl Permit<'_> {
         self.caller.refuse(self.caller.source(), Fault::new(Reason::RateLimited, message))
     }
 
-    fn audit(&self, touch: &Touch<'_>) {
-        let (security, name) = (self.caller.security(), self.name_of(touch.keyspace));
+    fn audit(&self, access: Access<'_>) {
+        let (security, name) = (self.caller.security(), self.name_of(access.keyspace));
         if security.settings.audit.data.iter().any(|pattern| matches_pattern(pattern, name)) {
-            let key_hash = touch.key.map(|key| blake3::hash(&key.partition_key).to_hex()[..16].to_owned());
-            security.record(Line { key_hash, ..Line::new(Event::Data, self.source(touch.action, name), "OK") });
+            let key_hash = access.key.map(|key| blake3::hash(&key.partition_key).to_hex()[..16].to_owned());
+            security.record(Line { key_hash, ..Line::new(Event::Data, self.source(access.kind.into(), name), "OK") });
         }
     }
 

@@ -4,11 +4,11 @@ use super::{Checker, size};
 use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::scan::Walk;
-use crate::security::Action;
 use bytes::Bytes;
-use mks_logic::event::{Operation, Request};
 use mks_logic::id::PartitionId;
+use mks_logic::operation::{Operation, OperationKind};
 use mks_logic::page::{Listing, Show, Span};
+use mks_logic::request::Request;
 use mks_proto::v1;
 use std::ops::Range;
 
@@ -20,7 +20,7 @@ impl Checker<'_> {
     /// What is wrong with the request; nothing was read.
     pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
         let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
-        let (key, keyspace) = self.key(Action::RANGE, key)?;
+        let (key, keyspace) = self.key(OperationKind::Range, key)?;
         if !key.sort_key.is_empty() {
             return Err(Fault::invalid(
                 "the key of a range has a sort key. Leave it out; prefix, start and end choose the sort keys",
@@ -44,7 +44,7 @@ impl Checker<'_> {
     /// What is wrong with the request; nothing was read.
     pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
-        let (id, keyspace) = self.keyspace(Action::SCAN, &keyspace)?;
+        let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
         let partitions = self.segment(segment, segments)?;
         for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
             if number == Some(0) {

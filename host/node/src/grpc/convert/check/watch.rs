@@ -4,10 +4,10 @@ use super::Checker;
 use super::list::{above, bad_token, show_of};
 use crate::cursor;
 use crate::fault::{Fault, Reason};
-use crate::security::Action;
-use mks_logic::event::{Operation, Request};
 use mks_logic::id::PartitionId;
+use mks_logic::operation::{Operation, OperationKind};
 use mks_logic::page::{Show, Span};
+use mks_logic::request::Request;
 use mks_logic::watch::{Cursor, Poll};
 use mks_proto::v1::{self, Scope};
 
@@ -42,7 +42,7 @@ impl Checker<'_> {
     }
 
     fn watched_partitions(self, key: &v1::Key, segment: u32, segments: u32) -> Result<Vec<Span>, Fault> {
-        let (keyspace, _) = self.keyspace(Action::WATCH, &key.keyspace)?;
+        let (keyspace, _) = self.keyspace(OperationKind::Watch, &key.keyspace)?;
         if !key.partition_key.is_empty() || !key.sort_key.is_empty() {
             return Err(Fault::invalid("a watch of a whole keyspace has a key; leave it out, or choose another scope"));
         }
@@ -59,7 +59,7 @@ impl Checker<'_> {
     }
 
     fn watched_sort_keys(self, key: Option<v1::Key>, scope: Scope) -> Result<Span, Fault> {
-        let (key, _) = self.key(Action::WATCH, key)?;
+        let (key, _) = self.key(OperationKind::Watch, key)?;
         let end = match scope {
             Scope::PartitionKey if !key.sort_key.is_empty() => {
                 return Err(Fault::invalid(
