@@ -131,7 +131,7 @@ async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handl
     }
 }
 
-/// All routes. Each needs a line in [`crate::security::METHODS`].
+/// All routes. Each needs a line in [`crate::security::ROUTES`].
 pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
     let own = [
         ("/health", get(health)),

@@ -1,4 +1,5 @@
-//! What each gRPC method and each HTTP route needs. Where rights are enforced, all others are refused.
+//! The right that each gRPC method needs, and the methods that each HTTP route stands for. Where rights are enforced,
+//! a call that is not listed here is refused.
 
 use Rule::{Cluster, Keyspace, Login, Public, Unlisted, User};
 use mks_logic::cluster::access::Right::{self, Observe, Operate, Plugins, Users};
@@ -19,6 +20,17 @@ pub(super) enum Rule {
     Unlisted,
 }
 
+impl Rule {
+    /// `==`, for use at compile time.
+    const fn equals(self, other: Self) -> bool {
+        match (self, other) {
+            (Cluster(left), Cluster(right)) => left as u8 == right as u8,
+            (Public, Public) | (Login, Login) | (User, User) | (Keyspace, Keyspace) | (Unlisted, Unlisted) => true,
+            _ => false,
+        }
+    }
+}
+
 /// A gRPC method or an HTTP route.
 #[derive(Debug)]
 pub struct Method {
@@ -37,7 +49,30 @@ const fn change(path: &'static str, rule: Rule) -> Method {
     Method { path, rule, changes: true }
 }
 
-/// The most frequent ones come first.
+/// An HTTP route with the rule of the gRPC methods that it stands for. The build fails if their rules differ.
+const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
+    let Method { rule, changes, .. } = *grpc_method(grpc_paths[0]);
+    let mut index = 1;
+    while index < grpc_paths.len() {
+        let other = grpc_method(grpc_paths[index]);
+        assert!(other.rule.equals(rule) && other.changes == changes, "the methods of one route need equal rules");
+        index += 1;
+    }
+    Method { path, rule, changes }
+}
+
+/// Finds a method at compile time. The build fails if [`METHODS`] does not list the path.
+const fn grpc_method(path: &str) -> &'static Method {
+    let mut index = 0;
+    // `==` on strings is not `const`.
+    while !METHODS[index].path.eq_ignore_ascii_case(path) {
+        index += 1;
+        assert!(index < METHODS.len(), "a route names a gRPC method that is not listed");
+    }
+    &METHODS[index]
+}
+
+/// All gRPC methods, the most frequent first.
 pub static METHODS: &[Method] = &[
     method("/mks.v1.Kv/Get", Keyspace),
     method("/mks.v1.Kv/Put", Keyspace),
@@ -77,29 +112,33 @@ pub static METHODS: &[Method] = &[
     method("/grpc.health.v1.Health/Watch", Public),
     method("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", User),
     method("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", User),
-    method("/v1/keyspaces/{keyspace}/keys/{key}", Keyspace),
-    method("/v1/keyspaces/{keyspace}/range/{key}", Keyspace),
-    method("/v1/keyspaces/{keyspace}/scan", Keyspace),
-    method("/v1/keyspaces/{keyspace}/watch", Keyspace),
-    method("/get", Keyspace),
-    method("/set", Keyspace),
-    method("/openapi.json", User),
-    method("/v1/admin/status", User),
-    method("/v1/admin/members", User),
-    method("/v1/admin/ring", User),
-    method("/v1/admin/keyspaces", User),
-    method("/v1/admin/diagnosis", Cluster(Observe)),
-    method("/v1/admin/moves", Cluster(Observe)),
-    method("/v1/admin/epochs", Cluster(Observe)),
-    method("/v1/admin/plugins", Cluster(Observe)),
-    method("/v1/admin/conflicts", Cluster(Observe)),
-    method("/v1/login", Login),
+];
+
+/// All HTTP routes. A route has a rule of its own only if no gRPC method does its work.
+pub static ROUTES: &[Method] = &[
+    route("/v1/keyspaces/{keyspace}/keys/{key}", &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Delete"]),
+    route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range"]),
+    route("/v1/keyspaces/{keyspace}/scan", &["/mks.v1.Kv/Scan"]),
+    route("/v1/keyspaces/{keyspace}/watch", &["/mks.v1.Kv/Watch"]),
+    route("/get", &["/mks.v1.Kv/Get"]),
+    route("/set", &["/mks.v1.Kv/Put"]),
+    route("/openapi.json", &["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"]),
+    route("/v1/admin/status", &["/mks.v1.Admin/Status"]),
+    route("/v1/admin/members", &["/mks.v1.Admin/Members"]),
+    route("/v1/admin/ring", &["/mks.v1.Admin/Ring"]),
+    route("/v1/admin/keyspaces", &["/mks.v1.Admin/ListKeyspaces"]),
+    route("/v1/admin/diagnosis", &["/mks.v1.Admin/Diagnose"]),
+    route("/v1/admin/moves", &["/mks.v1.Admin/Moves"]),
+    route("/v1/admin/epochs", &["/mks.v1.Admin/Epochs"]),
+    route("/v1/admin/plugins", &["/mks.v1.Admin/ListPlugins"]),
+    route("/v1/admin/conflicts", &["/mks.v1.Admin/ListConflicts"]),
+    route("/v1/login", &["/mks.v1.Access/Login"]),
+    route("/health", &["/grpc.health.v1.Health/Check"]),
+    route("/ready", &["/grpc.health.v1.Health/Check"]),
+    method("/metrics", Cluster(Observe)),
     method("/ui", Login),
     method("/ui/", Login),
     method("/ui/{file}", Login),
-    method("/metrics", Cluster(Observe)),
-    method("/health", Public),
-    method("/ready", Public),
 ];
 
 /// Stands for each HTTP path without a route. Its handler only says so.
@@ -112,6 +151,6 @@ impl Method {
         if path == NO_ROUTE {
             return &ABSENT;
         }
-        METHODS.iter().find(|method| method.path == path).unwrap_or(&UNLISTED)
+        METHODS.iter().chain(ROUTES).find(|method| method.path == path).unwrap_or(&UNLISTED)
     }
 }

@@ -20,7 +20,7 @@ pub mod settings;
 pub use caller::Caller;
 pub use connection::Connection;
 pub(crate) use methods::NO_ROUTE;
-pub use methods::{METHODS, Method};
+pub use methods::{METHODS, Method, ROUTES};
 pub(crate) use permit::Action;
 pub use permit::Permit;
 

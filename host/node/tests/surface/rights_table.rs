@@ -3,7 +3,7 @@
 
 use super::access::{Guarded, reason, with_token};
 use super::fake::{FakeNode, key};
-use mks::security::METHODS;
+use mks::security::{METHODS, Method, ROUTES};
 use mks_proto::v1::{BatchItem, BatchRequest, GetRequest};
 use prost::Message;
 use prost_types::FileDescriptorSet;
@@ -112,10 +112,9 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
     let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::http::routes());
     let routes = routes.iter().map(|(route, _)| *route);
     let methods = methods.iter().map(String::as_str);
-    assert_eq!(
-        METHODS.iter().map(|m| m.path).collect::<BTreeSet<_>>(),
-        methods.clone().chain(routes.clone()).collect()
-    );
+    let paths = |table: &[Method]| table.iter().map(|method| method.path).collect::<BTreeSet<_>>();
+    assert_eq!(paths(METHODS), methods.clone().collect());
+    assert_eq!(paths(ROUTES), routes.clone().collect());
     for path in methods.chain(["/mks.v1.Kv/Unlisted", "/mks.v1.Peer/Control"]) {
         let served = row(&tokens, async |token| serves_grpc(node, token, path).await).await;
         assert_eq!(Some(&*served), expected(path.rsplit('.').next().unwrap()), "{path}");
