@@ -5,72 +5,22 @@
 //! in asks at every address that it knows who listens there. **An address belongs to the member that answers there**:
 //! the cluster key proves that it is one, and its answer names its node and its cluster.
 
-use super::raft_log::Core;
+use super::found::ASKED_MAX;
+use super::shared::Core;
 use super::wire::{Join, Process, Status, WireError, ask_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mks_logic::cluster::{Refusal, State};
 use mks_logic::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long an address may take to answer, and how long the others may take after the first one has.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const LATER_WAIT: Duration = Duration::from_millis(500);
-/// Addresses that are asked in one round: in a large cluster, a few members are enough to find the others.
-const ASKED_MAX: usize = 64;
 
 type Heard = Result<(Status, Process), WireError>;
-
-/// Where members were found, until the log says so.
-#[derive(Debug, Default)]
-pub(super) struct Found(Mutex<BTreeMap<NodeId, Place>>);
-
-#[derive(Debug)]
-struct Place {
-    /// The opening of the member in the log at that time. With the next one, the log knows its address.
-    opening: u128,
-    address: String,
-}
-
-impl Found {
-    /// A member listens at this address for other nodes, and no other one does.
-    pub(super) fn note(&self, state: &State, node: NodeId, address: &str) {
-        let Some(member) = state.members.get(&node) else { return };
-        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        found.retain(|_, place| place.address != address);
-        found.insert(node, Place { opening: member.opening, address: address.to_owned() });
-    }
-
-    /// A process asks to be let in, and says where it listens.
-    pub(super) fn note_join(&self, state: &State, join: &Join) {
-        let is_member = |join: &Join| state.members.get(&join.node).is_some_and(|m| m.directory == join.directory);
-        if join.cluster == state.cluster && is_member(join) {
-            self.note(state, join.node, &join.addresses.peer);
-        }
-    }
-
-    /// Where a member listens for other nodes: as it was found, or else as the log says.
-    pub(super) fn address(&self, state: &State, node: NodeId) -> Option<String> {
-        let member = state.members.get(&node)?;
-        let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = found.get(&node).filter(|place| place.opening == member.opening);
-        let address = now.map_or(&member.addresses.peer, |place| &place.address);
-        (!address.is_empty()).then(|| address.clone())
-    }
-
-    /// Where members were found that the log has elsewhere.
-    pub(super) fn all(&self, state: &State) -> Vec<String> {
-        let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = |(node, place): &(&NodeId, &Place)| {
-            let member = state.members.get(node);
-            member.is_some_and(|m| m.opening == place.opening && m.addresses.peer != place.address)
-        };
-        found.iter().filter(is_news).map(|(_, place)| place.address.clone()).take(ASKED_MAX).collect()
-    }
-}
 
 /// Asks who listens at every known address: the leader's first, then those of members, those that the operator gave,
 /// and those that others have found. Returns the addresses at which a node answers, and why the last other one did

@@ -1,8 +1,11 @@
 //! Bringing a node in: for the first time, or again after a restart, which asks for a new incarnation.
 
 use super::addresses::{Taken, look_around, may_take};
+use super::fence::old_release;
 use super::identity::keep_opening;
-use super::raft_log::{Core, Fence, WriteError, changed, old_release};
+use super::interface::Fence;
+use super::propose::WriteError;
+use super::shared::{Core, changed};
 use super::storage::blocking;
 use super::wire::{Join, Joined, Kind, Refused, Release, WireError};
 use crate::clock::wall_ms;

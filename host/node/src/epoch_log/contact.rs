@@ -1,7 +1,7 @@
 //! Tells in the log who answers: each fact once, when it begins and when it ends. openraft repeats them several times a
 //! second, so its own lines about them are off.
 
-use super::raft_log::Core;
+use super::shared::Core;
 use mks_logic::cluster::State;
 use mks_logic::id::NodeId;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Who a data directory is: made with it, kept in it, and checked at every start.
 
 use super::codec::{decode, encode};
-use super::raft_log::StartError;
+use super::options::StartError;
 use bytes::Bytes;
 use mks_logic::cluster::{OPENINGS_MAX, Openings};
 use mks_logic::id::{Epoch, NodeId};

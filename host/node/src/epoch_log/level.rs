@@ -1,7 +1,7 @@
 //! Raises the cluster's level. The leader asks every member which level its release supports, and proposes the highest
 //! one that all of them do: see [`mks_logic::cluster::LEVEL`].
 
-use super::raft_log::{Core, changed};
+use super::shared::{Core, changed};
 use super::wire::{Release, ask_status};
 use crate::clock::wall_ms;
 use futures_util::future::join_all;

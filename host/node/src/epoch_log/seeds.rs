@@ -1,6 +1,6 @@
 //! What a node asks the addresses that it was given before it takes part: which cluster is yours?
 
-use super::raft_log::{Options, StartError};
+use super::options::{Options, StartError};
 use super::wire::{WireError, ask_status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

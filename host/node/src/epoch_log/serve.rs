@@ -1,7 +1,9 @@
 //! Answers to the calls of other nodes.
 
+use super::admission;
 use super::codec::{decode, decode_grown, encode, encode_grown};
-use super::raft_log::{Core, WriteError};
+use super::propose::WriteError;
+use super::shared::Core;
 use super::storage::TypeConfig;
 use super::wire::{Join, Kind, Process, Proposed, Release, Sealed, ServeError, Status};
 use bytes::Bytes;
@@ -46,7 +48,7 @@ impl Core {
             Kind::Join => {
                 let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
                 let (join, release): (Join, Release) = decode_grown("join", &body)?;
-                answer(&super::admission::receive(self, join, release).await)
+                answer(&admission::receive(self, join, release).await)
             }
             Kind::Status => {
                 let status = Status { node: self.options.node, cluster: *self.cluster.borrow() };

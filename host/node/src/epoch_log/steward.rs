@@ -6,7 +6,8 @@
 //! old one stopped, and nothing is done twice: an entry that came too late is refused by the state.
 
 use super::contact::Contact;
-use super::raft_log::{Core, changed, has_majority};
+use super::propose::has_majority;
+use super::shared::{Core, changed};
 use crate::clock::wall_ms;
 use mks_logic::cluster::access::{AccessChange, Credential};
 use mks_logic::cluster::{ACCESS_LEVEL, Entry, Member, Standing, State, Wish};

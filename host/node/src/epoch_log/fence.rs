@@ -1,0 +1,60 @@
+//! Fencing: stops this process when the cluster state shows that it must not take part, or when Raft has failed.
+
+use super::interface::Fence;
+use super::shared::Core;
+use mks_logic::cluster::{Refusal, Standing, State};
+use mks_logic::id::NodeId;
+use std::sync::Arc;
+
+/// Stops the node when it has left, when its directory was opened by another process since, or when Raft can't go on.
+pub(super) async fn watch_fences(core: Arc<Core>) {
+    let mut state = core.state.clone();
+    let mut metrics = core.raft.metrics();
+    let (mut granted, mut leaving) = (false, false);
+    loop {
+        let fence = fence_by(&core, &state.borrow_and_update(), &mut granted, &mut leaving);
+        if let Some(fence) = fence {
+            core.fence(fence);
+        }
+        if let Err(fatal) = &metrics.borrow_and_update().running_state {
+            core.fence(Fence::MustStop(format!("the epoch log can't continue: {fatal}")));
+        }
+        tokio::select! {
+            changed = state.changed() => if changed.is_err() { return },
+            changed = metrics.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Why the state says that this process must stop. `granted`: it was a member before; `leaving`: it was asked to leave.
+fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
+    let (node, supported) = (core.options.node, core.options.level);
+    if state.level > supported {
+        return Some(Fence::MustStop(old_release(node, state.level, supported)));
+    }
+    let Some(member) = state.members.get(&node) else {
+        let removed = state.removed.contains_key(&node);
+        let as_asked = *granted && *leaving;
+        let fence =
+            || if as_asked { Fence::Left(node) } else { Fence::MustStop(Refusal::Removed { node }.to_string()) };
+        return removed.then(fence);
+    };
+    let fence = if member.directory != core.identity().directory {
+        Some(Refusal::IdTaken { node })
+    } else if *granted && member.opening != core.opening {
+        Some(Refusal::Superseded { node })
+    } else {
+        None
+    };
+    *granted |= member.opening == core.opening;
+    *leaving = member.standing == Standing::Leaving;
+    fence.map(|refusal| Fence::MustStop(refusal.to_string()))
+}
+
+/// Why a node of an older release can't take part.
+pub(super) fn old_release(node: NodeId, level: u32, supported: u32) -> String {
+    format!(
+        "{node} runs a release that supports feature levels up to {supported}, but the cluster is at level {level}. \
+         Nothing was changed. Start {node} with the release of the other members"
+    )
+}

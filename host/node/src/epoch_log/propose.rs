@@ -1,0 +1,92 @@
+//! Proposes entries: the leader appends an entry to the log, and any other node forwards it to the leader.
+
+use super::interface::ProposeError;
+use super::shared::Core;
+use super::wire::{Kind, Propose, Proposed, WireError};
+use mks_logic::cluster::{Applied, Entry, Refusal};
+use mks_logic::id::NodeId;
+use openraft::error::{ClientWriteError, RaftError};
+use openraft::{BasicNode, RaftMetrics, ServerState};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a proposal looks for a leader, and waits for its answer.
+const LEADER_WAIT: Duration = Duration::from_secs(6);
+pub(super) const CONFIRM_WAIT: Duration = Duration::from_secs(6);
+/// A leader that heard no majority for this long takes no proposals.
+const QUORUM_SILENCE_MAX_MS: u64 = 3_000;
+/// Pause between two looks for a leader.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Why a leader's write was not confirmed.
+pub(super) enum WriteError {
+    /// Not the leader, or without a majority: the entry is not in the log.
+    NotNow,
+    /// Nobody knows.
+    Unconfirmed,
+}
+
+impl Core {
+    /// Writes an entry as the leader.
+    pub(super) async fn write(&self, entry: Entry) -> Result<(Result<Applied, Refusal>, u64), WriteError> {
+        let metrics = self.metrics();
+        if metrics.state != ServerState::Leader || !has_majority(&metrics) || leaves_too_early(&entry, &metrics) {
+            return Err(WriteError::NotNow);
+        }
+        match timeout(CONFIRM_WAIT, self.raft.client_write(entry)).await {
+            Ok(Ok(done)) => Ok((done.data, done.log_id.index)),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(WriteError::NotNow),
+            Ok(Err(_)) | Err(_) => Err(WriteError::Unconfirmed),
+        }
+    }
+
+    pub(super) async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {
+        let deadline = Instant::now() + LEADER_WAIT;
+        loop {
+            let proposed = if self.is_leader() {
+                match self.write(entry.clone()).await {
+                    Ok((result, index)) => Proposed::Applied { result, index },
+                    Err(WriteError::NotNow) => Proposed::NotNow,
+                    Err(WriteError::Unconfirmed) => Proposed::Unconfirmed,
+                }
+            } else if let Some((to, leader)) = self.leader_address() {
+                let message = Propose { cluster: *self.cluster.borrow(), to, message: entry.clone() };
+                match self.call(&leader, Kind::Propose, &message, CONFIRM_WAIT + RETRY).await {
+                    Ok(proposed) => proposed,
+                    Err(WireError::Unreachable { .. } | WireError::Refused(_)) => Proposed::NotNow,
+                    Err(WireError::Timeout | WireError::Broken { .. }) => Proposed::Unconfirmed,
+                }
+            } else {
+                Proposed::NotNow
+            };
+            match proposed {
+                Proposed::Applied { result, index } => {
+                    let here = self.raft.wait(Some(CONFIRM_WAIT));
+                    here.applied_index_at_least(Some(index), "proposed").await.map_err(|_| ProposeError::Timeout)?;
+                    return Ok(result?);
+                }
+                Proposed::Unconfirmed => return Err(ProposeError::Timeout),
+                Proposed::NotNow if Instant::now() < deadline => sleep(RETRY).await,
+                Proposed::NotNow => {
+                    let voters = self.metrics().membership_config.membership().voter_ids().map(NodeId).collect();
+                    return Err(ProposeError::NoLeader { voters });
+                }
+            }
+        }
+    }
+}
+
+/// Whether a majority of the voters has answered this leader lately.
+pub(super) fn has_majority(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
+    let alone = metrics.membership_config.membership().voter_ids().count() == 1;
+    alone || metrics.millis_since_quorum_ack.is_some_and(|silence| silence <= QUORUM_SILENCE_MAX_MS)
+}
+
+/// A member that leaves stops when it hears that it has left. While it votes, that could cost the log its majority.
+fn leaves_too_early(entry: &Entry, metrics: &RaftMetrics<u64, BasicNode>) -> bool {
+    match entry {
+        Entry::Signed { entry, .. } => leaves_too_early(entry, metrics),
+        Entry::Left { node } => metrics.membership_config.membership().voter_ids().any(|voter| voter == node.0),
+        _ => false,
+    }
+}
