@@ -1,7 +1,8 @@
-//! `mks.v1.Admin`: what the node and its cluster are, and how keyspaces change.
+//! `mks.v1.Admin`: the gRPC service that shows and changes the node and its cluster.
 
 mod copies;
 mod drop;
+mod keyspaces;
 mod members;
 mod moves;
 mod plugins;
@@ -11,38 +12,33 @@ mod shadows;
 mod status;
 mod store;
 
-use super::convert::{Checker, durability};
+use super::convert::Checker;
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::metrics::Surface;
 use crate::security::{Action, Caller};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Plugin, State, Tables};
+use keyspaces::{keyspace_response, named, new_keyspace};
+use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, State, Tables};
 use mks_logic::event::HintCount;
 use mks_logic::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::node::SyncFigures;
-use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::ring::{RING_WIDTH_MAX, Ring};
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
     self, AlterKeyspaceRequest, AlterPluginRequest, AlterPluginResponse, ChangeMembersRequest, ChangePlan,
     CreateKeyspaceRequest, DropKeyspaceRequest, EpochsRequest, EpochsResponse, InstallPluginProgress,
-    InstallPluginRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest, ListKeyspacesResponse,
-    ListPluginsRequest, ListPluginsResponse, MemberStatus, MembersRequest, MembersResponse, MovesRequest,
-    MovesResponse, PlanChangeRequest, RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest,
-    RingRange, RingRequest, RingResponse, ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
+    InstallPluginRequest, KeyspaceResponse, ListKeyspacesRequest, ListKeyspacesResponse, ListPluginsRequest,
+    ListPluginsResponse, MemberStatus, MembersRequest, MembersResponse, MovesRequest, MovesResponse, PlanChangeRequest,
+    RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
+    ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
 };
 use rights::{Sign, administers, hide_samples, name_of, signed, visible_status};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Owners of each key where nobody says otherwise and the ring is wide enough.
-const N_DEFAULT: u8 = 3;
-const RESOLVER_DEFAULT: &str = "lww";
-/// The resolver that leaves siblings to readers.
-const KEEP_SIBLINGS: &str = "keep-siblings";
 /// How often a repair says how far it is: the pump says it as often.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
@@ -77,7 +73,7 @@ impl AdminService {
 
     async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, request) = signed(request);
-        let keyspace = self.new_keyspace(named(request.keyspace)?)?;
+        let keyspace = new_keyspace(&self.handle, named(request.keyspace)?)?;
         let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
         match self.propose_with_free_name(&keyspace.name, entry).await? {
             Applied::Keyspace(id) => {
@@ -86,89 +82,6 @@ impl AdminService {
             }
             Applied::Done | Applied::Opened(_) => Err(Fault::wrong_answer()),
         }
-    }
-
-    /// Fills in what was left out.
-    fn new_keyspace(&self, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
-        let state = self.state();
-        let width = ring(&state)?.width();
-        let n = small("n", wanted.n)?.unwrap_or(N_DEFAULT.min(width));
-        if n == 0 || n > width {
-            let wider =
-                if n == 0 { "" } else { "; create it with fewer copies, then raise n with `mks keyspace alter`" };
-            return Err(Fault::invalid(format!("n = {n} copies; the ring of this cluster allows 1 to {width}{wider}")));
-        }
-        let majority = n / 2 + 1;
-        check_typed(&wanted)?;
-        let (resolver, resolver_hash, role) = match &wanted.data_type {
-            Some(name) => self.code(name, true)?,
-            None => self.code(wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
-        };
-        let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
-        check_causal(&resolver, role, causal)?;
-        check_lifetime(Keyspace {
-            name: wanted.name,
-            n,
-            r: small("r", wanted.r)?.unwrap_or(majority),
-            w: small("w", wanted.w)?.unwrap_or(majority),
-            durability: durability(wanted.durability)?.unwrap_or(Durability::Sync),
-            ttl_ms: wanted.ttl_ms.unwrap_or(0),
-            resolver,
-            resolver_hash,
-            causal,
-            quarantined: false,
-            role,
-        })
-    }
-
-    /// Keeps what was left out; but with another number of copies, quorums that were left out become majorities of it.
-    fn changed_keyspace(
-        &self,
-        (current, has): (&Keyspace, Copies),
-        changes: KeyspaceDefinition,
-    ) -> Result<Keyspace, Fault> {
-        let n = small("n", changes.n)?.unwrap_or(has.n);
-        let kept = if n == has.n { has } else { Copies::usual(n) };
-        check_typed(&changes)?;
-        let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
-            (Some(name), _) => self.code(name, true)?,
-            (None, Some(name)) => self.code(name, false)?,
-            (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
-        };
-        let causal = changes.causal.unwrap_or(current.causal);
-        check_causal(&resolver, role, causal)?;
-        check_lifetime(Keyspace {
-            name: changes.name,
-            n,
-            r: small("r", changes.r)?.unwrap_or(kept.r),
-            w: small("w", changes.w)?.unwrap_or(kept.w),
-            durability: durability(changes.durability)?.unwrap_or(current.durability),
-            ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
-            resolver,
-            resolver_hash,
-            causal,
-            quarantined: false,
-            role,
-        })
-    }
-
-    /// A data type, or else a resolver, by its name: one that is part of every node, or a plugin.
-    fn code(&self, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
-        let fits = |role: Role| (role == Role::DataType) == typed;
-        let builtin = || self.handle.builtin.iter().filter(|(.., role)| fits(*role));
-        if let Some(code) = builtin().find(|(known, ..)| known == name) {
-            return Ok(code.clone());
-        }
-        // The pump may hear of what was just armed a moment later.
-        let state = self.handle.epoch_log.watch().borrow().clone();
-        if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
-            return Ok((plugin.full_name(), hash, plugin.role));
-        }
-        let plugins = state.plugins.values().filter(|plugin| fits(plugin.role)).map(Plugin::full_name);
-        let names = builtin().map(|(name, ..)| name.clone()).chain(plugins).collect::<Vec<_>>().join(", ");
-        let what = if typed { "data type" } else { "resolver" };
-        let message = format!("there is no {what} named {name:?}; this cluster has {names}");
-        Err(Fault::new(Reason::UnknownResolver, message))
     }
 
     fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
@@ -243,27 +156,6 @@ impl AdminService {
         let change = state.change.as_ref().map(|change| change.id);
         let (epoch, partitions, due) = (state.epoch.0, ring.partitions() as u32, state.is_unsettled());
         Ok(RingResponse { epoch, partitions, ranges, partition, change, due })
-    }
-}
-
-/// Whether owners keep all versions, for readers to settle.
-fn keeps_siblings(resolver: &str, role: Role) -> bool {
-    !role.settles() || resolver == KEEP_SIBLINGS
-}
-
-/// Settings that contradict each other in a way that would lose writes, or pile them up, without a word.
-fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
-    match (keeps_siblings(resolver, role), causal) {
-        (true, false) => Err(Fault::invalid(format!(
-            "{resolver} keeps siblings, so it needs a causal keyspace: without contexts, clients could not replace \
-             them. Create a new keyspace with this resolver"
-        ))),
-        (true, true) | (false, false) => Ok(()),
-        (false, true) => Err(Fault::invalid(format!(
-            "{resolver} discards concurrent versions, so it can't be used in a causal keyspace: two replicas could \
-             discard different ones and lose both. Choose keep-siblings or a resolver that merges at read, such as \
-             cart-merge"
-        ))),
     }
 }
 
@@ -443,76 +335,11 @@ impl Admin for AdminService {
     }
 }
 
-fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDefinition, Fault> {
-    definition
-        .filter(|definition| !definition.name.is_empty())
-        .ok_or_else(|| Fault::invalid("the keyspace has no name; set one"))
-}
-
 fn ring(state: &State) -> Result<&Ring, Fault> {
     state.ring.as_ref().ok_or_else(|| {
         let (joined, expected) = (state.members.len() as u32, state.expect);
         mks_logic::error::OpError::Forming { joined, expected }.into()
     })
-}
-
-/// Lifetimes go with the last write, or with siblings.
-fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
-    if keyspace.ttl_ms == 0 || keyspace.takes_lifetimes() {
-        return Ok(keyspace);
-    }
-    Err(Fault::invalid(format!(
-        "with the resolver {}, expired values could still win over later writes. Set the lifetime (ttl) to 0, or use \
-         the resolver {RESOLVER_DEFAULT}",
-        keyspace.resolver
-    )))
-}
-
-/// A data type takes the place of a resolver.
-fn check_typed(definition: &KeyspaceDefinition) -> Result<(), Fault> {
-    match (&definition.data_type, &definition.resolver) {
-        (Some(data_type), Some(resolver)) => Err(Fault::invalid(format!(
-            "both a data type ({data_type:?}) and a resolver ({resolver:?}) are set; a keyspace takes only one of them"
-        ))),
-        _ => Ok(()),
-    }
-}
-
-fn small(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
-    let Some(number) = number else { return Ok(None) };
-    let small = u8::try_from(number)
-        .map_err(|_| Fault::invalid(format!("{what} is {number}, but it is a number of owners, 255 at most")));
-    small.map(Some)
-}
-
-fn keyspace_response(id: KeyspaceId, (keyspace, wanted): (&Keyspace, Copies), epoch: u64) -> KeyspaceResponse {
-    let durability = match keyspace.durability {
-        Durability::Os => v1::Durability::Os,
-        Durability::Sync => v1::Durability::Sync,
-    };
-    KeyspaceResponse {
-        id: id.0,
-        keyspace: Some(KeyspaceDefinition {
-            name: keyspace.name.clone(),
-            n: Some(keyspace.n.into()),
-            r: Some(keyspace.r.into()),
-            w: Some(keyspace.w.into()),
-            durability: durability.into(),
-            ttl_ms: Some(keyspace.ttl_ms),
-            resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
-            causal: Some(keyspace.causal),
-            data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
-        }),
-        resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
-        epoch,
-        next: (keyspace.copies() != wanted).then(|| v1::Copies {
-            n: wanted.n.into(),
-            r: wanted.r.into(),
-            w: wanted.w.into(),
-        }),
-        plan: None,
-        waits: Vec::new(),
-    }
 }
 
 fn owned(ring: &Ring, node: NodeId) -> u32 {

@@ -1,6 +1,7 @@
 //! Another definition of a keyspace, and what it would move: mostly for another number of copies.
 
-use super::{AdminService, keyspace_response, named, signed};
+use super::keyspaces::{changed_keyspace, keyspace_response, named};
+use super::{AdminService, signed};
 use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
 use crate::plugins::Unreadable;
@@ -88,7 +89,7 @@ impl AdminService {
         let known = state.keyspace(&changes.name);
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
-        let keyspace = self.changed_keyspace((current, wanted), changes)?;
+        let keyspace = changed_keyspace(&self.handle, (current, wanted), changes)?;
         let at_once = state.has_at_once(id, keyspace.copies());
         Ok((id, if at_once { keyspace.copies() } else { current.copies() }, keyspace))
     }

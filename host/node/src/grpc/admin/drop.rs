@@ -1,6 +1,7 @@
 //! Removes a keyspace with its data, and waits until its name is free again.
 
-use super::{AdminService, keyspace_response, signed};
+use super::keyspaces::keyspace_response;
+use super::{AdminService, signed};
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::id::Epoch;
