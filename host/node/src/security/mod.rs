@@ -3,19 +3,21 @@
 //! A request passes three stages. Its [`Connection`] has TLS and perhaps a certificate. Its [`Caller`] has a verified
 //! credential and a [`Method`]. A [`Permit`] has the caller's rights in the latest state, for one operation.
 
-mod audit;
-pub mod bearer;
-mod caller;
-mod connection;
-mod denial;
-mod files;
 mod methods;
-mod passwords;
-mod permit;
-mod rates;
-mod recent;
-mod report;
 pub mod settings;
+mod recent;
+mod denial;
+pub mod bearer;
+mod rates;
+mod passwords;
+mod audit;
+mod report;
+mod files;
+mod connection;
+mod caller;
+mod permit;
+mod authenticate;
+mod changes;
 
 pub use caller::Caller;
 pub use connection::Connection;

@@ -1,0 +1,91 @@
+//! Authentication: verifies the certificate, token or password of a call.
+
+use super::audit::{Event, Line};
+use super::bearer::{Authorization, LOGIN_MS, Proof};
+use super::caller::Caller;
+use super::connection::Connection;
+use super::denial::Denial;
+use super::methods::{Method, Rule};
+use super::passwords::Attempt;
+use crate::clock::wall_ms;
+use crate::fault::Fault;
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use mks_logic::cluster::State;
+use mks_logic::cluster::access::Credential;
+use mks_proto::v1::LoginResponse;
+use mks_tls::{Certificate, Name};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+impl Caller {
+    /// Authenticates a call, and checks what its method needs. A header `Authorization` wins over a certificate.
+    pub(crate) async fn admit(
+        connection: &Arc<Connection>,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<Arc<Self>, Fault> {
+        let (state, mut caller) = (connection.security.state(), Self::anonymous(connection, Method::of(path)));
+        let rule = caller.method.rule;
+        if rule != Rule::Public {
+            connection.check_transport().map_err(|fault| caller.refuse(caller.source(), fault))?;
+        }
+        caller.proof = match headers.get(AUTHORIZATION).map(|header| Authorization::parse(header.as_bytes())) {
+            _ if rule == Rule::Login => Err(Denial::Missing),
+            None => caller.by_certificate(),
+            Some(None) => Err(Denial::Malformed),
+            Some(_) if !connection.may_carry_secrets() => Err(Denial::PlainText),
+            Some(Some(Authorization::Bearer(token))) => {
+                connection.security.signer.verify(&state, token).ok_or(Denial::Token)
+            }
+            // A public route refuses nothing, so guesses there would be missing from the audit log.
+            Some(Some(Authorization::Basic { .. })) if rule == Rule::Public => Err(Denial::Missing),
+            Some(Some(Authorization::Basic { user, password })) => {
+                Box::pin(caller.by_password(&state, user, &password)).await
+            }
+        };
+        let permit = caller.permit(&state);
+        permit.enter()?;
+        if permit.rights.is_ok() && rule != Rule::Public && !connection.has_logged_in.swap(true, Ordering::Relaxed) {
+            connection.security.record(Line::new(Event::Login, caller.source(), "OK"));
+        }
+        Ok(Arc::new(caller))
+    }
+
+    fn by_certificate(&self) -> Result<Proof, Denial> {
+        let Some(Certificate { name: Some(Name::User(user)), key, .. }) = &self.connection.certificate else {
+            return Err(Denial::Missing);
+        };
+        let credential = Credential::Certificate { user: user.clone(), key: key.0 };
+        Ok(Proof { user: user.clone(), credential, expires_ms: None })
+    }
+
+    async fn by_password(&mut self, state: &State, user: String, password: &str) -> Result<Proof, Denial> {
+        // A proxy in front of a cluster without users may pass on its own header.
+        if state.access.users.is_empty() {
+            return Err(Denial::Password);
+        }
+        let known = state.access.users.get(&user);
+        // An unknown name may be a password in the wrong field, so the audit log does not get it.
+        self.claimed = known.map(|_| user.clone());
+        let attempt = Attempt { user: &user, password, from: self.connection.address, now_ms: wall_ms() };
+        self.security().passwords.verify(attempt, known.and_then(|known| known.password.as_deref())).await?;
+        let credential = Credential::Login { user: user.clone(), version: known.ok_or(Denial::Password)?.version };
+        Ok(Proof { user, credential, expires_ms: None })
+    }
+
+    /// Exchanges a password for a login token.
+    pub(crate) async fn log_in(&self, user: String, password: &str) -> Result<LoginResponse, Fault> {
+        let (state, mut caller) = (self.state(), Self::anonymous(&self.connection, self.method));
+        caller.proof = if self.connection.may_carry_secrets() {
+            caller.by_password(&state, user, password).await
+        } else {
+            Err(Denial::PlainText)
+        };
+        let (proof, _) = caller.permit(&state).authenticated()?;
+        let Credential::Login { user, version } = &proof.credential else { return Err(Fault::wrong_answer()) };
+        self.security().record(Line::new(Event::Login, caller.source(), "OK"));
+        let expires_ms = wall_ms() + LOGIN_MS;
+        Ok(LoginResponse { token: self.security().signer.login(state.cluster, user, *version, expires_ms), expires_ms })
+    }
+}

@@ -1,0 +1,45 @@
+//! Records which user changes the cluster: in each entry of the epoch log, and in the audit log.
+
+use super::audit::{Event, Line};
+use super::caller::Caller;
+use super::lock;
+use crate::clock::wall_ms;
+use crate::fault::{Fault, Reason};
+use mks_logic::cluster::Entry;
+use std::sync::Arc;
+
+/// Of one entry in a line of the audit log. A refused entry may have names of any length.
+const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
+
+impl Caller {
+    /// Checks the method's right again, and signs an entry with the user's name. `unproven` is what the client says.
+    pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
+        let state = self.state();
+        let author = self.permit(&state).author(unproven)?;
+        let mut proposed = lock(&self.proposed);
+        proposed.extend(state.describe(&entry).map(|text| text.chars().take(DESCRIPTION_CHARACTERS_MAX).collect()));
+        proposed.dedup();
+        Ok(entry.signed(author, wall_ms()))
+    }
+
+    /// The line of the audit log for a call that changes the cluster.
+    pub(crate) fn change_record(self: &Arc<Self>) -> Option<ChangeRecord> {
+        let unconfirmed = || ChangeRecord { caller: Arc::clone(self), outcome: Reason::Unconfirmed.word().to_owned() };
+        self.method.changes.then(unconfirmed)
+    }
+}
+
+/// Writes its line when it is dropped, so a client can't avoid the audit log by cancelling its call.
+#[derive(Debug)]
+pub(crate) struct ChangeRecord {
+    caller: Arc<Caller>,
+    /// `OK`, or the reason of the error.
+    pub(crate) outcome: String,
+}
+
+impl Drop for ChangeRecord {
+    fn drop(&mut self) {
+        let detail = Some(lock(&self.caller.proposed).join("; ")).filter(|text| !text.is_empty());
+        self.caller.security().record(Line { detail, ..Line::new(Event::Change, self.caller.source(), &self.outcome) });
+    }
+}
