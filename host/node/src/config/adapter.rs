@@ -1,7 +1,7 @@
 //! `storage.adapter`: one adapter by its name, or a list of them, each with options and secrets of its own.
 
 use super::Storage;
-use super::check::Complaint;
+use super::complaint::Complaint;
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};

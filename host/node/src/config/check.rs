@@ -1,14 +1,12 @@
 //! Settings that are fine each and wrong together, or out of any sensible range.
 
 use super::address::host_port;
+use super::complaint::{Complaint, in_range};
 use super::{Config, adapter};
 use crate::peer::VALUE_BYTES_MAX;
 use mks_logic::limits::Limits;
 use mks_logic::ring::PARTITION_BITS_MAX;
 use mks_proto::ITEMS_MAX;
-
-/// A complaint: the settings that it is about (the first one says where to look), and what to do.
-pub(super) type Complaint = (&'static [&'static str], String);
 
 /// Fjall's keys end at 64 KiB, and escaping can double the partition key.
 const KEY_BYTES_CEILING: usize = 16 << 10;
@@ -229,14 +227,6 @@ fn check_sync(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.sync_quiet_ms"], limits.sync_quiet_ms, 0, 3_600_000);
     in_range(out, &["limits.scrub_period_ms"], limits.scrub_period_ms, 1_000, 365 * 86_400_000);
     in_range(out, &["limits.scrub_bytes_per_second"], limits.scrub_bytes_per_second, 0, 1 << 40);
-}
-
-pub(super) fn in_range(out: &mut Vec<Complaint>, fields: &'static [&'static str], value: u64, min: u64, max: u64) {
-    if value < min {
-        out.push((fields, format!("is {value}, the least is {min}")));
-    } else if value > max {
-        out.push((fields, format!("is {value}, the most is {max}")));
-    }
 }
 
 fn at_most(out: &mut Vec<Complaint>, fields: &'static [&'static str], small: u64, large: u64) {

@@ -1,7 +1,9 @@
 //! Files and directories that a configuration names. They are looked at as a start would do it, and nothing is made.
 
-use super::check::Complaint;
-use super::{Config, KeyError, Link, read_key};
+use super::Config;
+use super::adapter::Link;
+use super::complaint::Complaint;
+use super::secret::{KeyError, read_key};
 use std::fs;
 use std::path::Path;
 

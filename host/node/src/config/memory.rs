@@ -1,7 +1,7 @@
 //! `node.memory_bytes_max`, and the settings that it lowers.
 
 use super::Config;
-use super::check::Complaint;
+use super::complaint::Complaint;
 use crate::memory::{Budget, LIMIT_BYTES_MIN, Machine};
 
 /// A batch is in memory several times on its way through a node, beside all else.

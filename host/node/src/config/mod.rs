@@ -3,13 +3,14 @@
 //! A setting that is unknown, of the wrong type or at odds with another refuses to start, with file, line and reason:
 //! a typo must never become a default. `docs/mks.example.toml` shows every setting; a test keeps it complete.
 
-mod adapter;
+mod complaint;
 mod address;
-mod check;
-mod files;
-mod memory;
+mod adapter;
 mod secret;
+mod memory;
 mod security;
+mod files;
+mod check;
 mod source;
 
 pub use adapter::{Adapter, AdapterChain, Link};

@@ -1,7 +1,7 @@
 //! Checks of `[tls]`, `[security]` and `[audit]`.
 
 use super::Config;
-use super::check::{Complaint, in_range};
+use super::complaint::{Complaint, in_range};
 use crate::security::settings::{Settings, Tls};
 use mks_logic::cluster::access::Grant;
 use mks_tls::Port;

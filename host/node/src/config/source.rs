@@ -1,7 +1,7 @@
 //! Where settings come from, layer over layer, and who is to blame for each.
 
 use super::Config;
-use super::check::Complaint;
+use super::complaint::Complaint;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;

@@ -1,0 +1,12 @@
+//! The result of a failed check of the configuration, and the check of a numeric range.
+
+/// A complaint: the settings that it is about (the first one says where to look), and what to do.
+pub(super) type Complaint = (&'static [&'static str], String);
+
+pub(super) fn in_range(out: &mut Vec<Complaint>, fields: &'static [&'static str], value: u64, min: u64, max: u64) {
+    if value < min {
+        out.push((fields, format!("is {value}, the least is {min}")));
+    } else if value > max {
+        out.push((fields, format!("is {value}, the most is {max}")));
+    }
+}
