@@ -1,15 +1,15 @@
 //! What a node says about itself: whether it serves, and what its operator should know.
 
-mod diagnosis;
 mod disk;
-mod gauges;
 mod memory;
 mod nodes;
 mod plugins;
 mod quorums;
 mod ready;
-mod seals;
 mod waits;
+mod seals;
+mod diagnosis;
+mod gauges;
 
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
@@ -26,8 +26,10 @@ use std::cmp::Reverse;
 #[must_use]
 pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let state = handle.state.load();
-    let mut warnings = Vec::from_iter(not_ready(handle));
-    warnings.extend(quorums::warnings(handle, &state));
+    let why_not_ready = not_ready(handle);
+    let is_ready = why_not_ready.is_none();
+    let mut warnings = Vec::from_iter(why_not_ready);
+    warnings.extend(quorums::warnings(handle, &state, is_ready));
     warnings.extend(nodes::warnings(handle, &state));
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));

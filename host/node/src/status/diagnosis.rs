@@ -1,6 +1,7 @@
 //! The warnings of all nodes in one list.
 
-use super::{for_site, not_ready, warnings};
+use super::ready::not_ready;
+use super::{for_site, warnings};
 use crate::handle::Handle;
 use crate::metrics::resident_bytes;
 use crate::warning::{Code, SHOW_LOG, Scope, Warning};

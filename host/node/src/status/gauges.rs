@@ -1,6 +1,7 @@
 //! The state of a node and its cluster as metrics.
 
-use super::{not_ready, warnings};
+use super::ready::not_ready;
+use super::warnings;
 use crate::handle::Handle;
 use crate::metrics::{Sample, SampleKind, plain};
 use crate::warning::{Code, severity_word};

@@ -1,6 +1,5 @@
 //! Whether requests through this node find their quorums, and whether the configuration can change.
 
-use super::not_ready;
 use crate::handle::Handle;
 use crate::warning::{Code, Warning};
 use mks_logic::cluster::State;
@@ -10,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Keyspaces that a warning names at most.
 const NAMED_MAX: usize = 3;
 
-pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
+/// A node that is not ready gets no warning about unreachable nodes: it may not have connected to them yet, and has a
+/// warning of its own.
+pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
     let reached: BTreeSet<_> = peers.map(|peer| peer.node).chain([handle.node]).collect();
-    // A node that is not ready has not met the others yet, and has a warning of its own.
-    let is_ready = not_ready(handle).is_none();
     let log = handle.epoch_log.status();
     // A leader keeps its role when its followers are gone.
     let is_alone =
