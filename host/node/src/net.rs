@@ -1,18 +1,18 @@
 //! Accepting connections: the bounds that every TCP surface needs and no server library sets by itself.
 
-mod authority;
-mod files;
-mod intake;
-mod outgoing;
-mod oversize;
 #[cfg(test)]
 mod pieces;
-mod serve;
+mod files;
+mod authority;
+mod intake;
 mod unread;
+mod outgoing;
+mod oversize;
+mod serve;
 
 pub(crate) use files::files_max;
 pub use intake::Intake;
-pub(crate) use intake::{Metered, Share};
+pub(crate) use intake::Share;
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
 pub use serve::{CallLimits, serve_routes};

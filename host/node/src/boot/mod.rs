@@ -4,13 +4,13 @@
 //! port, the epoch log; and once the cluster is known, gossip, the disk threads and the pump. Down: the ports for
 //! clients first; then the pump, so that what was answered is written; then the epoch log.
 
-mod front;
 mod memory;
+mod storage;
+mod front;
 mod proposals;
 mod reload;
-mod signals;
-mod storage;
 mod supervisor;
+mod signals;
 
 use crate::clock::NodeClock;
 use crate::config::{Config, JoinPolicy};

@@ -1,16 +1,16 @@
 //! `mks.v1.Admin`: the gRPC service that shows and changes the node and its cluster.
 
-mod copies;
-mod drop;
+mod rights;
 mod keyspaces;
 mod members;
 mod moves;
-mod plugins;
-mod rights;
-mod scrub;
+mod drop;
+mod copies;
 mod shadows;
-mod status;
+mod plugins;
+mod scrub;
 mod store;
+mod status;
 
 use super::convert::Checker;
 use crate::fault::{Fault, Reason};
@@ -34,7 +34,7 @@ use mks_proto::v1::{
     RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
     ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
 };
-use rights::{Sign, administers, hide_samples, name_of, signed, visible_status};
+use rights::{administers, hide_samples, name_of, signed, visible_status};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};

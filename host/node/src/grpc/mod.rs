@@ -1,11 +1,11 @@
 //! The gRPC surface: `Kv`, `Admin` and `Access` of `mks.v1`, server reflection, and the standard health service.
 
-mod access;
-mod admin;
 pub mod convert;
-mod kv;
 mod refusal;
 mod session;
+mod kv;
+mod access;
+mod admin;
 
 pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;

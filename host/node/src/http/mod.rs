@@ -2,15 +2,15 @@
 //!
 //! It builds the same messages as a gRPC client and hands them to the same checks, so that both surfaces refuse alike.
 
-mod admin;
 mod answer;
+pub mod params;
+mod origin;
 mod events;
 mod keys;
 mod lists;
-mod origin;
-pub mod params;
-mod stray;
+mod admin;
 mod ui;
+mod stray;
 
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;

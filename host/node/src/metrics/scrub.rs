@@ -1,6 +1,7 @@
 //! Figures of scrub.
 
-use super::{Sample, SampleKind, counter, family, gauge, raise};
+use super::scrape::{Sample, SampleKind};
+use super::{counter, family, gauge, raise};
 use mks_logic::node::{DiskFault, FaultKind, ScrubFigures};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;

@@ -1,6 +1,6 @@
 //! Figures of plugins that shadow the resolvers of keyspaces.
 
-use super::{Sample, SampleKind};
+use super::scrape::{Sample, SampleKind};
 use crate::plugins::Shadows;
 use mks_logic::cluster::State;
 use mks_logic::shadow::Figures;

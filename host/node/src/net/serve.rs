@@ -1,9 +1,12 @@
 //! HTTP/2 for gRPC, with every bound that a stranger at the port makes necessary.
 
 use super::authority::Authorities;
+use super::intake::{Intake, Metered};
+use super::outgoing::Outgoing;
 use super::oversize::{Bounded, Refused};
+use super::unread::Unread;
 use crate::metrics::{Metrics, Surface};
-use crate::net::{self, Intake, Metered, Outgoing, Rewound, Stopping, Unread};
+use crate::net::{self, Rewound, Stopping};
 use crate::security::{Caller, Connection, Security};
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;

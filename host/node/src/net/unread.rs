@@ -4,8 +4,7 @@
 //! - Streams have a pool of their own, so they never take the room of answers. They wait for room before each page.
 //! - While a pool is more than half full, connections that have stalled are closed.
 
-use super::Intake;
-use super::intake::SMALL_BYTES;
+use super::intake::{Intake, SMALL_BYTES};
 use crate::fault::{Fault, Reason};
 use mks_logic::answer::{Answer, Reply};
 use mks_logic::id::NodeId;

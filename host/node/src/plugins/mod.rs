@@ -8,11 +8,11 @@
 //! What is absent: decisions about who uses what, and native code on the network.
 
 mod conflicts;
-mod fetch;
-mod keeper;
 mod shadows;
 mod shelf;
 mod states;
+mod fetch;
+mod keeper;
 
 pub use fetch::Source;
 pub use keeper::keep;

@@ -1,6 +1,7 @@
 //! The code that this node has: on its disk, in the sandbox, and looked at before anybody relies on it.
 
-use super::{Shadows, hex};
+use super::hex;
+use super::shadows::Shadows;
 use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{ResolverHash, Role};
 use mks_sandbox::check::{Broken, Options, Passed};

@@ -1,6 +1,6 @@
 //! Tries another version of a data type on stored values, before a keyspace gets it.
 
-use super::Plugins;
+use super::shelf::Plugins;
 use mks_logic::id::{Key, KeyspaceId, PartitionId};
 use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
 use mks_logic::record::Record;

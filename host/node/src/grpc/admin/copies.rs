@@ -1,7 +1,8 @@
 //! Another definition of a keyspace, and what it would move: mostly for another number of copies.
 
+use super::AdminService;
 use super::keyspaces::{changed_keyspace, keyspace_response, named};
-use super::{AdminService, signed};
+use super::rights::signed;
 use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
 use crate::plugins::Unreadable;

@@ -1,7 +1,8 @@
 //! Removes a keyspace with its data, and waits until its name is free again.
 
+use super::AdminService;
 use super::keyspaces::keyspace_response;
-use super::{AdminService, signed};
+use super::rights::signed;
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::id::Epoch;

@@ -1,6 +1,7 @@
 //! Changes of the members: what they would move, how they are asked for, and what changed lately.
 
-use super::{AdminService, ring, signed};
+use super::rights::signed;
+use super::{AdminService, ring};
 use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::{Entry, Load, Plan, Refusal, Standing, State, Wish};

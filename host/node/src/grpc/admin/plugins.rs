@@ -1,6 +1,7 @@
 //! Plugins of the cluster: uploads, what became of them, and their end.
 
-use super::{AdminService, PROGRESS_PERIOD, Sign, shadows};
+use super::rights::Sign;
+use super::{AdminService, PROGRESS_PERIOD, shadows};
 use crate::fault::{Fault, Reason};
 use crate::handle::Handle;
 use crate::plugins::{Local, PluginError, Plugins, hex};
