@@ -39,7 +39,8 @@ const ANNOUNCES_MAX: usize = 16;
 
 /// How fast failures are noticed. The defaults suit one data centre: a dead node is known within about two seconds,
 /// and a node that hangs for less than a second is not.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct GossipSettings {
     /// How often one other member is probed, milliseconds.
     pub probe_period_ms: u64,

@@ -54,7 +54,6 @@ pub struct Config {
     #[serde(with = "LimitFields")]
     pub limits: Limits,
     /// How it watches the others.
-    #[serde(with = "GossipFields")]
     pub gossip: GossipSettings,
     /// What it writes about itself.
     pub log: Log,
@@ -388,18 +387,6 @@ struct LimitFields {
     page_bytes_max: usize,
     #[serde(rename = "tombstone_gc", alias = "seals")]
     seals: bool,
-}
-
-/// `[gossip]`: the fields of [`GossipSettings`], as above.
-#[derive(Deserialize)]
-#[serde(remote = "GossipSettings", default = "GossipSettings::default", deny_unknown_fields)]
-struct GossipFields {
-    probe_period_ms: u64,
-    probe_timeout_ms: u64,
-    suspicion_ms: u64,
-    gossip_period_ms: u64,
-    announce_period_ms: u64,
-    fanout: u8,
 }
 
 #[cfg(test)]

@@ -208,12 +208,6 @@ impl Metrics {
         }
     }
 
-    /// How often [`Self::gossip_dropped`] was called for this reason.
-    #[must_use]
-    pub fn gossip_dropped_count(&self, reason: DropReason) -> u64 {
-        self.gossip_dropped[reason as usize].get()
-    }
-
     /// Takes over what the logic counted since the last time.
     pub fn logic(&self, before: Figures, now: Figures) {
         self.restamps.inc_by(now.restamps - before.restamps);
