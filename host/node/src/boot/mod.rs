@@ -90,7 +90,7 @@ pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     tasks.spawn(other_signals.serve(reloads, Arc::clone(&security), Arc::clone(lifecycle), supervisor.clone()));
     tasks.spawn(Arc::clone(&security).watch_files());
     memory::log(&basics.budget);
-    let ended = start(config.fitted(), basics, supervisor, stop, &mut tasks).await;
+    let ended = start(config.fitted_to(&basics.budget), basics, supervisor, stop, &mut tasks).await;
     tasks.shutdown().await;
     security.close().await;
     if let Some(tracer) = tracer {

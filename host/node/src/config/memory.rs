@@ -21,9 +21,14 @@ impl Config {
 
     /// The settings that a node runs with on this machine: the engine and the queues are lowered to its budget.
     #[must_use]
-    pub fn fitted(mut self) -> Self {
-        let Budget { engine, limits, .. } = self.memory_budget();
-        (self.storage.memory_bytes, self.limits) = (engine, limits);
+    pub fn fitted(self) -> Self {
+        let budget = self.memory_budget();
+        self.fitted_to(&budget)
+    }
+
+    /// Lowers the memory of the engine and of the queues to `budget`, the result of [`Self::memory_budget`].
+    pub(crate) fn fitted_to(mut self, budget: &Budget) -> Self {
+        (self.storage.memory_bytes, self.limits) = (budget.engine, budget.limits.clone());
         self
     }
 
