@@ -66,6 +66,25 @@ impl Seats {
     }
 }
 
+/// How far a write has come. Writes of causal keyspaces begin at `NeedsDot`, all others at `Replicating`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The version has no dot yet. The coordinator's own store must allocate one before any other owner gets the write.
+    NeedsDot,
+    /// The local write that allocates the dot is in progress.
+    AllocatingDot,
+    /// The owners get the version. One that stores a later timestamp makes the coordinator choose a new timestamp.
+    Replicating,
+    /// The timestamp is final: see [`WriteOp::is_ordered`].
+    Ordered,
+}
+
+impl Stage {
+    const fn first(version: &Version) -> Self {
+        if version.dot.counter == 0 { Self::NeedsDot } else { Self::Replicating }
+    }
+}
+
 /// A write under way.
 #[derive(Clone, Debug)]
 pub struct WriteOp {
@@ -80,8 +99,6 @@ pub struct WriteOp {
     pub apply: Option<Apply>,
     /// The operation that makes the version, and the claim of this attempt: zero for a first one. See `node::recall`.
     pub receipt: Option<(ReceiptId, Hlc)>,
-    /// Our own disk was asked to take it, name it, and has not answered.
-    pub naming: bool,
     /// Who shall hold it.
     pub owners: Vec<NodeId>,
     /// What an ack promises.
@@ -94,11 +111,11 @@ pub struct WriteOp {
     pub quorum: Option<u8>,
     /// This node's tables in the epoch of the version.
     pub table: TableDigest,
+    stage: Stage,
     tables: [u16; 2],
     tally: Tally,
     /// See [`Seats::ordering`] and [`Self::is_ordered`].
     ordering: [u8; 2],
-    ordered: bool,
     /// Answers with a later timestamp that came after that.
     superseded: u8,
     refusals: BTreeSet<Refused>,
@@ -145,11 +162,11 @@ impl WriteOp {
     ) -> Self {
         let mut op = Self {
             key,
+            stage: Stage::first(&version),
             version,
             past,
             apply: None,
             receipt: None,
-            naming: false,
             owners: Vec::new(),
             durability,
             policy,
@@ -159,7 +176,6 @@ impl WriteOp {
             tables: [0; 2],
             tally: Tally::new(0, 0),
             ordering: [0; 2],
-            ordered: false,
             superseded: 0,
             refusals: BTreeSet::new(),
             never: 0,
@@ -179,7 +195,7 @@ impl WriteOp {
         self.stand_ins.truncate(OWNERS_MAX);
         self.tally.spare(self.stand_ins.len());
         (self.owners, self.tables, self.spread) = (owners, tables, spread);
-        (self.ordering, self.ordered, self.superseded) = (ordering, false, 0);
+        (self.ordering, self.superseded) = (ordering, 0);
     }
 
     /// True when the timestamp is final: a majority of the replicas stored the write with it, so no write that was
@@ -187,12 +203,32 @@ impl WriteOp {
     /// client may have read this one. A new timestamp would put this write above that one.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
-        self.ordered
+        self.stage == Stage::Ordered
     }
 
-    /// Continues an attempt that ended without an answer; `ordered`: its timestamp was final.
-    pub fn resume(&mut self, ordered: bool) {
-        self.ordered = ordered;
+    /// Continues an earlier attempt with its version. `ordered`: the timestamp of that attempt was final.
+    pub fn resume(&mut self, version: Version, ordered: bool) {
+        self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
+        self.version = version;
+    }
+
+    /// Records that the coordinator's own store has got the job that allocates the dot.
+    pub fn start_allocating_dot(&mut self) {
+        self.stage = Stage::AllocatingDot;
+    }
+
+    /// Whether the local write that allocates the dot is in progress.
+    #[must_use]
+    pub fn is_allocating_dot(&self) -> bool {
+        self.stage == Stage::AllocatingDot
+    }
+
+    /// The size of the key, the values and the context that the write holds in memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let seen_bytes = |apply: &Apply| apply.seen.iter().map(Version::value_bytes).sum();
+        let value_bytes = self.apply.as_ref().map_or(self.version.value_bytes(), seen_bytes);
+        self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.past.bytes()
     }
 
     /// Whether these are the owners that it needs, table by table.
@@ -210,14 +246,14 @@ impl WriteOp {
     /// True while the version has no name: our own disk has not taken it.
     #[must_use]
     pub fn is_nameless(&self) -> bool {
-        self.version.dot.counter == 0
+        matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
     /// What a retry of this write goes by. An operation that was done before stays done when a retry of it gets no
     /// name.
     #[must_use]
     pub fn name(&self) -> Name {
-        let name = Name { ordered: self.ordered, ..Name::of(&self.version) };
+        let name = Name { ordered: self.is_ordered(), ..Name::of(&self.version) };
         match self.apply {
             Some(Apply { deed: Deed::Again(dot), .. }) if self.is_nameless() => Name { dot, ..name },
             _ => name,
@@ -237,7 +273,7 @@ impl WriteOp {
     }
 
     /// From now on owners that have not answered are taken for absent.
-    pub fn is_late(&mut self) {
+    pub fn mark_late(&mut self) {
         self.late = true;
     }
 
@@ -312,15 +348,18 @@ impl WriteOp {
 
     /// Takes in the answer to this attempt of an owner, or of a node that stands in for one.
     pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
+        if self.stage == Stage::AllocatingDot && node == self.version.dot.node {
+            self.stage = Stage::NeedsDot;
+        }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.stood_in(node, outcome) };
         match outcome {
             WriteOutcome::Held => self.tally.ack(i),
             WriteOutcome::Minted { counter } => {
-                self.version.dot.counter = *counter;
+                (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
                 self.tally.ack(i);
             }
             WriteOutcome::Applied { counter, state, past, reply } => {
-                self.version.dot.counter = *counter;
+                (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
                 self.version.digest = value_digest(Some(state));
                 self.version.value = Some(state.clone());
                 self.past = past.clone();
@@ -349,7 +388,9 @@ impl WriteOp {
             }
         }
         // In a causal keyspace a new timestamp changes no order.
-        self.ordered |= !self.policy.causal && self.tally.acked_by(self.ordering);
+        if !self.policy.causal && self.tally.acked_by(self.ordering) {
+            self.stage = Stage::Ordered;
+        }
         self.next()
     }
 
@@ -357,7 +398,7 @@ impl WriteOp {
     /// the same again.
     fn merges(&mut self) -> bool {
         self.superseded = self.superseded.saturating_add(1);
-        self.ordered && self.superseded <= MERGES_MAX
+        self.is_ordered() && self.superseded <= MERGES_MAX
     }
 
     fn stood_in(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
@@ -370,7 +411,9 @@ impl WriteOp {
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             // It keeps nothing below a clock that it has promised to be over.
-            WriteOutcome::StaleStamp { latest } if !self.ordered => return Next::Restamp { above: *latest },
+            WriteOutcome::StaleStamp { latest } if self.stage != Stage::Ordered => {
+                return Next::Restamp { above: *latest };
+            }
             WriteOutcome::StaleStamp { .. } | WriteOutcome::Refused(_) => {
                 stand_in.answer.get_or_insert(false);
                 if let WriteOutcome::Refused(refused) = outcome {
@@ -407,7 +450,7 @@ impl WriteOp {
 
     /// Starts over with another version, and with those who own its key now: answers to the one before no longer count.
     pub fn again(&mut self, version: Version, seats: Seats) {
-        self.version = version;
+        self.resume(version, false);
         self.sit(seats);
         self.refusals.clear();
         self.never = 0;

@@ -30,6 +30,7 @@ impl Node {
         let peer = self.peers.entry(from).or_default();
         peer.clock_offset_ms = clock.wall_ms as i64 - now.wall_ms as i64;
         peer.heard = Some(leap(now));
+        peer.may_have_restarted = false;
         let ahead_max_ms = if self.is_ahead(now, from) { self.limits.clock_offset_max_ms } else { AHEAD_MAX_MS };
         self.clock.observe(clock.hybrid, now, ahead_max_ms);
     }

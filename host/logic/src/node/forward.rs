@@ -1,13 +1,12 @@
 //! Requests that are handed to an owner, because this node is none.
 
-use super::{Kind, Node, Op, Step, Waiter};
+use super::{Client, Kind, Node, Op, Step};
 use crate::answer::Reply;
 use crate::error::OpError;
-use crate::id::{Incarnation, NodeId};
+use crate::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::message::{Message, Tag};
 use crate::operation::Operation;
 use crate::request::Request;
-use crate::time::MonoUs;
 use alloc::collections::BTreeSet;
 
 /// Most owners that one read is handed to, one after the other, when links break.
@@ -19,28 +18,28 @@ const fn may_others(error: &OpError) -> bool {
 }
 
 impl Node {
-    /// Hands a request to an owner, the likeliest to answer first.
+    /// Forwards a request to an owner of `place`. It prefers a live owner, and skips those in `tried`.
+    ///
+    /// An owner qualifies only if its release is known to support the whole request: see [`Request::level`].
     pub(super) fn forward(
         &mut self,
         step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
+        (waiter, deadline): Client,
         mut request: Request,
+        place @ (keyspace, partition): (KeyspaceId, PartitionId),
         mut tried: BTreeSet<NodeId>,
     ) -> Result<(), OpError> {
-        let Some((keyspace, partition)) = request.operation.place(self.state.partition_bits) else { return Ok(()) };
         self.keyspace(keyspace)?;
         let owners = self.state.tables(partition, keyspace).read;
         // Spread over the owners; but a request that has an id goes where it went before, and where it is known.
         let turn = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
         let turn = turn as usize;
         let (before, after) = owners.split_at(turn);
-        let is_query =
-            request.session.is_some() || matches!(request.operation, Operation::List(_) | Operation::Watch(_));
-        if is_query && !owners.iter().any(|owner| self.knows_queries(*owner)) {
+        let level = request.level();
+        if level > 0 && owners.iter().all(|owner| self.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
-        let fit = |o: &&NodeId| self.is_linked(**o) && !tried.contains(o) && (!is_query || self.knows_queries(**o));
+        let fit = |owner: &&NodeId| self.is_linked(**owner) && !tried.contains(owner) && self.supports(**owner, level);
         // A watcher stays with its owner: any other one needs a replay.
         let followed = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
@@ -70,7 +69,7 @@ impl Node {
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         let message = Message::Forward { tag, request: request.clone(), remaining_ms, incarnation };
         let bytes = request.bytes();
-        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, tried, again } });
+        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, place, tried, again } });
         self.send(step, to, message);
         Ok(())
     }
@@ -119,11 +118,12 @@ impl Node {
 
     /// Hands the request to the next owner, if it may be asked twice; otherwise it ends with this error.
     fn forward_on(&mut self, step: &mut Step<'_>, tag: Tag, may: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: Kind::Forward { request, tried, .. }, .. }) = self.remove(tag) else {
+        let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove(tag)
+        else {
             return;
         };
         let again = may && tried.len() < FORWARD_ATTEMPTS_MAX;
-        let outcome = if again { self.forward(step, waiter, deadline, request, tried) } else { Err(error) };
+        let outcome = if again { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error) };
         if let Err(error) = outcome {
             self.reply(step, waiter, Err(error));
         }

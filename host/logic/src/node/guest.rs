@@ -10,13 +10,14 @@
 //! fails: clients of such keyspaces know no siblings, so a deletion among them could not be shown.
 
 use super::recall::Recalled;
-use super::{JobFor, Kind, Node, Op, Step, Waiter};
+use super::write::Update;
+use super::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::answer::{Answer, Reply};
 use crate::cluster::Keyspace;
 use crate::context::Context;
 use crate::error::OpError;
 use crate::event::{Apply, AskJob, Deed, Effect, JobId, Question, Told};
-use crate::id::Dot;
+use crate::id::{Dot, Key};
 use crate::message::Tag;
 use crate::operation::Operation;
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -32,11 +33,22 @@ use bytes::Bytes;
 #[derive(Debug)]
 pub(super) struct GuestOp {
     request: Request,
+    key: Key,
+    call: PluginCall,
     begun: MonoUs,
-    /// Of a retried operation.
-    recalled: Option<Recalled>,
     /// What was read is with the code.
     thinks: Option<Thinks>,
+}
+
+/// What the keyspace's plugin does with the result of the quorum read.
+#[derive(Debug)]
+pub(super) enum PluginCall {
+    /// The resolver merges the siblings for a get.
+    Merge,
+    /// The data type answers this query.
+    View(Bytes),
+    /// The data type applies this operation. For a retry, the replicas have already reported on earlier attempts.
+    Apply(Bytes, Option<Recalled>),
 }
 
 /// What the code is asked for.
@@ -91,19 +103,19 @@ impl Node {
     pub(super) fn start_guest(
         &mut self,
         step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
+        (waiter, deadline): Client,
         request: Request,
-        recalled: Option<Recalled>,
+        key: Key,
+        call: PluginCall,
     ) -> Result<(), OpError> {
-        let Some(key) = request.operation.key().cloned() else { return Ok(()) };
         let keyspace = self.keyspace(key.keyspace)?;
         quarantine(keyspace)?;
         let quorum = if request.operation.reads() { (request.quorum, request.node_confirms) } else { (None, None) };
-        let merges = matches!(request.operation, Operation::Get { .. });
-        let read = self.read_op(key, quorum)?.began((step.now.mono_us, self.state.epoch)).telling_deletes(merges);
+        let merges = matches!(call, PluginCall::Merge);
+        let read =
+            self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.state.epoch)).telling_deletes(merges);
         let (tag, bytes) = (self.tag(), request.bytes());
-        let kind = Kind::Guest(GuestOp { request, begun: step.now.mono_us, recalled, thinks: None });
+        let kind = Kind::Guest(GuestOp { request, key, call, begun: step.now.mono_us, thinks: None });
         self.insert(tag, Op { waiter, deadline, bytes, kind });
         self.begin_read(step, Op { waiter: Waiter::Guest(tag), deadline, bytes: 0, kind: Kind::Read(read) });
         Ok(())
@@ -113,45 +125,44 @@ impl Node {
     pub(super) fn guest_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get(&tag) else { return };
         // It may have failed too often meanwhile.
-        let keyspace = op.request.operation.key().map(|key| self.keyspace(key.keyspace));
-        let asked = keyspace.map_or(Ok(()), |keyspace| keyspace.and_then(quarantine));
-        let (versions, context) = match asked.and(reply) {
+        let (versions, context) = match self.keyspace(op.key.keyspace).and_then(quarantine).and(reply) {
             Ok(Answer::Found { versions, context, .. }) => (versions, context),
-            Ok(_) => return,
+            // A read has no other kind of answer.
+            Ok(_) => return self.turn_away(step, tag),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
-        match &op.request.operation {
-            Operation::View { question, .. } => {
-                let text = question.clone();
-                self.view(step, tag, versions, text);
+        match &op.call {
+            PluginCall::View(text) => self.view(step, tag, versions, text.clone()),
+            PluginCall::Merge => self.merge(step, tag, versions, context),
+            PluginCall::Apply(operation, recalled) => {
+                let basis = Basis { versions, context: context.unwrap_or_default(), recalled: recalled.clone() };
+                self.apply(step, tag, operation.clone(), basis);
             }
-            Operation::Get { .. } => self.merge(step, tag, versions, context),
-            _ => {
-                let Some(Op { waiter, deadline, kind: Kind::Guest(op), .. }) = self.remove(tag) else { return };
-                let GuestOp { request, begun, recalled, .. } = op;
-                let id = self
-                    .must_recall(step, &request, begun)
-                    .filter(|id| recalled.is_none() && self.claims.allows(*id, Hlc::ZERO));
-                if let Some(id) = id {
-                    if let Err(error) = self.start_recall(step, (waiter, deadline), request, id) {
-                        self.reply(step, waiter, Err(error));
-                    }
-                    return;
-                }
-                let basis = Basis { versions, context: context.unwrap_or_default(), recalled };
-                let unknown = self.unknown_before(&request);
-                if let Err(error) = self.start_write(step, waiter, deadline, request, Some(basis)) {
-                    self.reply(step, waiter, Err(unsure(unknown, error)));
-                }
+        }
+    }
+
+    /// Turns an operation on a data type into a write, after its quorum read.
+    fn apply(&mut self, step: &mut Step<'_>, tag: Tag, operation: Bytes, basis: Basis) {
+        let Some(Op { waiter, deadline, kind: Kind::Guest(op), .. }) = self.remove(tag) else { return };
+        let GuestOp { request, key, begun, .. } = op;
+        // During the read, this node may have been paused or cut off, and a retry may have overtaken the operation.
+        let retry = self.must_recall(step, &request, (&key, &operation), begun);
+        let started = match retry.filter(|id| basis.recalled.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
+            Some(id) => self.start_recall(step, (waiter, deadline), request, (key, operation), id),
+            None => {
+                let (unknown, update) = (self.unknown_before(&request), Update::Apply(operation, basis));
+                self.start_write(step, (waiter, deadline), &request, &key, update).map_err(|e| unsure(unknown, e))
             }
+        };
+        if let Err(error) = started {
+            self.reply(step, waiter, Err(error));
         }
     }
 
     /// How the keyspace of an operation is settled now.
     fn guest_policy(&self, tag: Tag) -> Option<Policy> {
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get(&tag) else { return None };
-        let keyspace = op.request.operation.key().and_then(|key| self.state.keyspaces.get(&key.keyspace));
-        keyspace.map(|keyspace| keyspace.policy())
+        self.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
     }
 
     /// Asks the data type.
@@ -177,16 +188,16 @@ impl Node {
             return self.turn_away(step, tag);
         }
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get(&tag) else { return };
-        let Some(key) = op.request.operation.key().filter(|_| asks && !is_busy) else {
+        if !asks || is_busy {
             return self.finish(step, tag, Ok(shown(versions, context)));
-        };
-        let question = Question::Merge(Box::new(replica::siblings(key, &versions)));
+        }
+        let question = Question::Merge(Box::new(replica::siblings(&op.key, &versions)));
         self.think(step, tag, (resolver, question), Thinks::Merge { versions, context });
     }
 
     fn think(&mut self, step: &mut Step<'_>, tag: Tag, (code, question): (ResolverHash, Question), thinks: Thinks) {
         let Some(Op { bytes, deadline: until, kind: Kind::Guest(op), .. }) = self.ops.get_mut(&tag) else { return };
-        let (Some(key), until) = (op.request.operation.key().cloned(), *until) else { return };
+        let (key, until) = (op.key.clone(), *until);
         op.thinks = Some(thinks);
         let held = *bytes + question.bytes();
         if !self.holds(tag, held) {

@@ -40,7 +40,7 @@ impl Node {
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = after != After::Deadline && op.holders() > 0 && op.unanswered().any(late);
                 // What our own disk still names will be there, and its name must be known: for hints, and for a retry.
-                let stays = stays || op.naming;
+                let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
             Kind::Read(op) if after == After::Success => {
@@ -53,7 +53,7 @@ impl Node {
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
         // Forgotten, an operation that our own disk still does would be done again by a retry.
-        let must = matches!(&op.kind, Kind::Write { op, .. } if op.naming && op.apply.is_some());
+        let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.repair(step, tag, after);
         if must || stays && !full {
             self.stay(tag, step.now.mono_us + stay_ms * 1_000, bytes);
@@ -76,7 +76,7 @@ impl Node {
     /// Nothing more is waited for. Owners that did not take a write are owed a hint.
     pub(super) fn lingered(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         if let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag)
-            && op.naming
+            && op.is_allocating_dot()
         {
             self.remember_unknown(tag);
         }
@@ -95,12 +95,12 @@ impl Node {
     pub(super) fn waits_for_name(&mut self, step: &Step<'_>, tag: Tag) -> bool {
         let until = step.now.mono_us + self.limits.hint_after_ms * 1_000;
         let Some(Op { kind: Kind::Write { op, .. }, deadline, .. }) = self.ops.get_mut(&tag) else { return false };
-        if op.naming {
+        if op.is_allocating_dot() {
             self.deadlines.remove(&(*deadline, tag));
             self.deadlines.insert((until, tag));
             *deadline = until;
         }
-        op.naming
+        op.is_allocating_dot()
     }
 
     /// An owner answered a write whose reply is out.
@@ -109,7 +109,6 @@ impl Node {
         if op.is_nameless() {
             // The client was told that nobody knows. If it has a name now, the other owners are owed it.
             op.late(owner, outcome);
-            op.naming = false;
             self.remember_unknown(tag);
             self.lingered(step, tag, After::Deadline);
         } else if op.late(owner, outcome) {

@@ -2,7 +2,7 @@
 
 use super::guest::{quarantine, settled};
 use super::own::JobFor;
-use super::{Kind, Node, Op, Step, Waiter};
+use super::{Client, Kind, Node, Op, Step, Waiter};
 use crate::cluster::QUERIES_LEVEL;
 use crate::error::OpError;
 use crate::event::{AskJob, Effect, ListJob, Question, Told};
@@ -10,16 +10,13 @@ use crate::get::ReadOp;
 use crate::id::{Key, NodeId};
 use crate::list::{Found, Interval, ListOp, Next};
 use crate::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
-use crate::operation::Operation;
 use crate::page::{Listing, PageAsk, Show, Span};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::record::Record;
 use crate::replica;
 use crate::request::Request;
-use crate::time::MonoUs;
 use crate::version::{Version, value_digest};
 use alloc::boxed::Box;
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -27,25 +24,14 @@ use bytes::Bytes;
 const HEDGE_FACTOR: u64 = 10;
 
 impl Node {
-    /// Whether a peer serves pages, watches and session tokens. True as long as it has not said its level.
-    pub(super) fn knows_queries(&self, node: NodeId) -> bool {
-        node == self.me || self.level_of(node).is_none_or(|level| level >= QUERIES_LEVEL)
-    }
-
-    /// A client, or the node that it asked, wants a page.
+    /// Starts the quorum read of one page of a range or a scan.
     pub(super) fn start_list(
         &mut self,
         step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
-        request: Request,
+        (waiter, deadline): Client,
+        request: &Request,
+        listing: &Listing,
     ) -> Result<(), OpError> {
-        let Operation::List(listing) = &request.operation else { return Ok(()) };
-        let copies = self.state.copies_max(listing.span.keyspace);
-        let is_owner = self.state.holds(self.me, listing.span.partition, copies);
-        if !is_owner && !matches!(waiter, Waiter::Peer { .. }) {
-            return self.forward(step, waiter, deadline, request, BTreeSet::new());
-        }
         let op = self.list_op(listing.clone(), (request.quorum, request.node_confirms))?;
         let op = op.began((step.now.mono_us, self.state.epoch));
         self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: Kind::List(Box::new(op)) });
@@ -56,7 +42,7 @@ impl Node {
     pub(super) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
         let policy = self.keyspace(listing.span.keyspace)?.policy();
         let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
-        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| !self.knows_queries(*owner)).collect();
+        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| self.is_below(*owner, QUERIES_LEVEL)).collect();
         if owners.len() < usize::from(needed) + old.len() {
             return Err(OpError::NotUpgraded { nodes: old });
         }

@@ -16,7 +16,7 @@ mod budget;
 mod check;
 mod clocks;
 mod context;
-mod coordinate;
+mod dispatch;
 mod figures;
 mod forward;
 mod guest;
@@ -24,6 +24,7 @@ mod hints;
 mod linger;
 mod list;
 mod moves;
+mod operations;
 mod own;
 mod read;
 mod recall;
@@ -38,13 +39,14 @@ mod tombstone_gc;
 #[cfg(test)]
 mod town;
 mod watch;
+mod write;
 
 use crate::batch::BatchOp;
 use crate::cluster::State;
 use crate::error::OpError;
 use crate::event::{Effect, Input, JobId, Ticket};
 use crate::get::ReadOp;
-use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::latency::Latencies;
 use crate::limits::Limits;
 use crate::list::ListOp;
@@ -107,6 +109,9 @@ enum Waiter {
     Nobody,
 }
 
+/// The receiver of a request's reply, and the deadline for that reply.
+type Client = (Waiter, MonoUs);
+
 /// An operation that this node coordinates.
 #[derive(Debug)]
 struct Op {
@@ -134,6 +139,7 @@ enum Kind {
     Forward {
         to: NodeId,
         request: Request,
+        place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
         /// That owner was asked for it before, and knows what became of it.
         again: bool,
@@ -150,6 +156,8 @@ struct Peer {
     heard: Option<i64>,
     /// The level that its release supports; `None`: it has not said.
     level: Option<u32>,
+    /// The link broke after the peer's last frame. The peer may have restarted with another release.
+    may_have_restarted: bool,
 }
 
 /// What can't be done now, but will be soon, is tried again after this part of a usual pause: because another node is
@@ -415,6 +423,17 @@ impl Node {
         self.peers.get(&node)?.level
     }
 
+    /// Whether a member certainly runs a release of at least this level.
+    fn supports(&self, node: NodeId, level: u32) -> bool {
+        let reports = |peer: &Peer| !peer.may_have_restarted && peer.level >= Some(level);
+        level <= self.state.level || node == self.me || self.peers.get(&node).is_some_and(reports)
+    }
+
+    /// Whether a member has reported a release below this level.
+    fn is_below(&self, node: NodeId, level: u32) -> bool {
+        self.level_of(node).is_some_and(|reported| reported < level)
+    }
+
     /// Members that seem dead now and did not when this was last asked, or the other way round: `true` means alive.
     pub fn take_liveness_changes(&mut self) -> Vec<(NodeId, bool)> {
         self.membership.as_mut().map(Membership::take_changes).unwrap_or_default()
@@ -501,7 +520,9 @@ impl Node {
     }
 
     fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
-        self.peers.entry(peer).or_default().linked = up;
+        let known = self.peers.entry(peer).or_default();
+        known.linked = up;
+        known.may_have_restarted |= !up;
         if up {
             self.recall_link(step);
             self.resend(step, peer);

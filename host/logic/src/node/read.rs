@@ -1,11 +1,11 @@
 //! Reads of one key that this node coordinates. [`crate::get`] decides which owners to ask.
 
-use super::{Kind, Node, Op, Step, Waiter};
+use super::{Client, Kind, Node, Op, Step, Waiter};
 use crate::error::OpError;
 use crate::get;
 use crate::id::{Key, NodeId};
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
-use crate::time::{Hlc, MonoUs};
+use crate::time::Hlc;
 use alloc::vec::Vec;
 
 /// How often a read of a session asks the owners again, while none has the version that the session has seen.
@@ -15,8 +15,7 @@ impl Node {
     pub(super) fn start_read(
         &mut self,
         step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
+        (waiter, deadline): Client,
         key: Key,
         quorum: (Option<u8>, Option<u8>),
         floor: Hlc,

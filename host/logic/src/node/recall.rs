@@ -18,15 +18,15 @@
 //! tables, all members are asked: one that owned the partition may have applied the operation. A member that left takes
 //! its receipts with it. It counts as a silent replica for retries of operations that are older than its removal.
 
+use super::guest::PluginCall;
 use super::own::WriteAsked;
-use super::{JobFor, Kind, Node, Op, Step, Waiter};
+use super::{Client, JobFor, Kind, Node, Op, Step};
 use crate::cluster::{Keyspace, State, TableDigest};
 use crate::context::Context;
 use crate::error::OpError;
 use crate::event::{Apply, Deed};
 use crate::id::{Dot, Key, NodeId};
 use crate::message::{Message, Refused, Tag, WriteOutcome};
-use crate::operation::Operation;
 use crate::port::Durability;
 use crate::receipt::{KEPT_MS, ReceiptId};
 use crate::record::Record;
@@ -37,6 +37,7 @@ use crate::version::Version;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 /// A node that did not run for so long was paused, microseconds. Gossip takes longer to call it dead.
 const PAUSE_US: MonoUs = 1_500_000;
@@ -52,6 +53,7 @@ const CLAIMS_MAX: u8 = 3;
 pub(super) struct RecallOp {
     request: Request,
     key: Key,
+    operation: Bytes,
     id: ReceiptId,
     claim: Hlc,
     claims: u8,
@@ -60,7 +62,7 @@ pub(super) struct RecallOp {
 }
 
 /// What the replicas said about a retried operation.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Recalled {
     /// The claim under which it may be applied.
     pub(super) claim: Hlc,
@@ -194,8 +196,13 @@ impl Node {
     }
 
     /// The id of an operation whose earlier attempts this node can't judge by itself.
-    pub(super) fn must_recall(&self, step: &Step<'_>, request: &Request, begun: MonoUs) -> Option<ReceiptId> {
-        let Operation::Apply { key, operation } = &request.operation else { return None };
+    pub(super) fn must_recall(
+        &self,
+        step: &Step<'_>,
+        request: &Request,
+        (key, operation): (&Key, &Bytes),
+        begun: MonoUs,
+    ) -> Option<ReceiptId> {
         let id = ReceiptId::of(request.request_id?, key, operation);
         let again = request.retried || self.is_wary(step, begun) || !self.claims.allows(id, Hlc::ZERO);
         (again && !self.memory.can_answer(request.request_id?)).then_some(id)
@@ -205,11 +212,11 @@ impl Node {
     pub(super) fn start_recall(
         &mut self,
         step: &mut Step<'_>,
-        (waiter, deadline): (Waiter, MonoUs),
+        (waiter, deadline): Client,
         request: Request,
+        (key, operation): (Key, Bytes),
         id: ReceiptId,
     ) -> Result<(), OpError> {
-        let Some(key) = request.operation.key().cloned() else { return Ok(()) };
         self.check_coordinates(step.now)?;
         let age_ms = request.request_id.and_then(made_ms).map_or(0, |made| step.now.wall_ms.saturating_sub(made));
         if age_ms > KEPT_MS {
@@ -221,7 +228,7 @@ impl Node {
                 KEPT_MS / 60_000
             )));
         }
-        let op = RecallOp { request, key, id, claim: Hlc::ZERO, claims: 0, open: BTreeSet::new() };
+        let op = RecallOp { request, key, operation, id, claim: Hlc::ZERO, claims: 0, open: BTreeSet::new() };
         let (tag, bytes) = (self.tag(), op.request.bytes());
         self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Recall(op) });
         self.claim(step, tag, Hlc::ZERO);
@@ -318,7 +325,13 @@ impl Node {
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })
         } else {
-            self.start_guest(step, waiter, deadline, op.request, Some(recalled))
+            self.start_guest(
+                step,
+                (waiter, deadline),
+                op.request,
+                op.key,
+                PluginCall::Apply(op.operation, Some(recalled)),
+            )
         };
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));

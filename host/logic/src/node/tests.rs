@@ -6,6 +6,7 @@ mod clocks;
 mod coordinator;
 mod guest;
 mod hints;
+mod levels;
 mod list;
 mod merging;
 mod order;

@@ -2,7 +2,7 @@
 
 use super::{Node, NodeOptions, SyncFigures};
 use crate::answer::Reply;
-use crate::cluster::{Entry, State};
+use crate::cluster::{Entry, LEVEL, State};
 use crate::digest::{Age, Range};
 use crate::event::{Effect, Input, MoveWork, Ticket, WriteJob};
 use crate::exchange::Work;
@@ -105,6 +105,7 @@ impl Town {
     /// A stream to a peer is up, and with the one that comes from there its clock.
     fn link(&mut self, id: NodeId, peer: NodeId) {
         self.feed(id, Input::Link { peer, up: true });
+        self.feed(id, Input::Supports { peer, level: LEVEL });
         self.feed(id, Input::Clock { from: peer, clock: self.clocks(peer) });
     }
 

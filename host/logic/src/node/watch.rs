@@ -6,8 +6,9 @@
 
 mod log;
 
+use super::dispatch::Route;
 use super::own::{JobFor, WriteAsked};
-use super::{Kind, Node, Op, Step, Waiter};
+use super::{Client, Kind, Node, Op, Step, Waiter};
 use crate::answer::{Answer, Reply};
 use crate::context::Context;
 use crate::error::OpError;
@@ -15,12 +16,10 @@ use crate::event::{Effect, JobId, ScrubJob, ScrubWork};
 use crate::id::{Key, NodeId};
 use crate::list::Watched;
 use crate::message::{Refused, Tag, WriteOutcome};
-use crate::operation::Operation;
 use crate::page::{Listing, Span};
 use crate::port::{Durability, Policy};
 use crate::record::Record;
 use crate::replica;
-use crate::request::Request;
 use crate::time::MonoUs;
 use crate::watch::{Cursor, Pass, Poll, Polled, Since, Source};
 use alloc::boxed::Box;
@@ -69,25 +68,25 @@ pub(super) struct WatchOp {
 }
 
 impl Node {
-    /// Serves a poll, or forwards it to the owner that the watcher follows.
-    pub(super) fn start_watch(
-        &mut self,
-        step: &mut Step<'_>,
-        waiter: Waiter,
-        deadline: MonoUs,
-        request: Request,
-    ) -> Result<(), OpError> {
-        let Operation::Watch(poll) = &request.operation else { return Ok(()) };
+    /// Routes a poll to the owner that the watcher follows, as long as that owner is reachable.
+    pub(super) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
         let owners = self.state.tables(poll.span.partition, poll.span.keyspace).read;
         let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_there(node);
         let follows_other = poll.cursor.source.is_some_and(|source| is_other(source.node));
-        let (serves, forwarded) = (self.serves_watch(step, &poll.span), matches!(waiter, Waiter::Peer { .. }));
-        if !forwarded && (follows_other || !serves) {
-            return self.forward(step, waiter, deadline, request, BTreeSet::new());
+        match (self.serves_watch(step, &poll.span), is_forwarded) {
+            (true, _) if is_forwarded || !follows_other => Ok(Route::Local),
+            (_, false) => Ok(Route::Forward(poll.span.place())),
+            (_, true) => Err(OpError::NoOwner),
         }
-        if !serves {
-            return Err(OpError::NoOwner);
-        }
+    }
+
+    /// Serves a poll: waits for a change of its span, or reads the next page of changes.
+    pub(super) fn start_watch(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        poll: &Poll,
+    ) -> Result<(), OpError> {
         self.watches.log.open(&poll.span, step.now.mono_us);
         let mut op = WatchOp { poll: Poll::clone(poll), reset: false, writes: 0, answer: None };
         match (self.has_changes(poll), poll.waits) {

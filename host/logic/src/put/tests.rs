@@ -95,7 +95,7 @@ fn a_stand_in_is_called_only_for_what_the_quorum_lacks() {
 #[test]
 fn late_and_unwilling_owners_are_stood_in_for_until_nobody_is_left() {
     let mut op = sloppy();
-    op.is_late();
+    op.mark_late();
     op.answered(NodeId(1), &WriteOutcome::Held);
     assert_eq!(op.call_stand_ins(|_| true), [(NodeId(4), NodeId(2))]);
     let full = WriteOutcome::Refused(Refused::HintsFull);

@@ -1,0 +1,42 @@
+//! A node forwards a request only to a release that supports all of it.
+
+use super::solo::{Solo, reply, sends};
+use crate::error::OpError;
+use crate::event::Input;
+use crate::id::NodeId;
+use crate::operation::Operation;
+use crate::request::Request;
+use crate::testing::{PARTITION_BITS, formed, key};
+use crate::time::Hlc;
+
+/// Node 1 of a cluster at level 0, the only owner of a key that node 1 does not own, and a get of that key.
+fn non_owner() -> (Solo, NodeId, Request) {
+    let state = formed(2, (1, 1, 1));
+    let owners = |key: &crate::id::Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all();
+    let key = (0..).map(|number| key(&number.to_string())).find(|key| owners(key) == [NodeId(2)]).unwrap();
+    (Solo::member(1, &state), NodeId(2), Request::new(Operation::Get { key }))
+}
+
+#[test]
+fn a_session_token_is_forwarded_only_to_an_owner_that_has_reported_its_support() {
+    let (mut solo, owner, plain) = non_owner();
+    let with_token = Request { session: Some(Box::default()), ..plain.clone() };
+    assert_eq!(sends(&solo.ask(plain)).len(), 1, "every release supports a plain get");
+    assert_eq!(solo.refusal(with_token.clone()), Err(OpError::NoOwner), "the owner's release is unknown");
+    solo.feed(Input::Supports { peer: owner, level: 0 });
+    assert_eq!(solo.refusal(with_token.clone()), Err(OpError::NotUpgraded { nodes: vec![owner] }));
+    solo.feed(Input::Supports { peer: owner, level: 1 });
+    assert_eq!(sends(&solo.ask(with_token)).len(), 1);
+}
+
+#[test]
+fn after_a_broken_link_the_level_of_an_owner_counts_again_with_its_next_frame() {
+    let (mut solo, owner, plain) = non_owner();
+    let with_token = Request { session: Some(Box::default()), ..plain };
+    solo.feed(Input::Supports { peer: owner, level: 1 });
+    solo.link(owner, false);
+    solo.link(owner, true);
+    assert_eq!(reply(&solo.ask(with_token.clone())), Some(Err(OpError::NoOwner)), "it may have been rolled back");
+    solo.feed(Input::Clock { from: owner, clock: Hlc::from_ms(solo.now.wall_ms).into() });
+    assert_eq!(sends(&solo.ask(with_token)).len(), 1);
+}
