@@ -10,8 +10,8 @@
 //! that counted is as durable as the write was to be. The others ask for no fsync: one that a power cut takes leaves a
 //! difference that anti-entropy finds, and one that it brings back is held already.
 
-use crate::event::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
 use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
 use crate::port::{Batch, Change, Durability, Store, StoreError, Table};
 use crate::record::Record;
 use crate::replica::refusal;
@@ -256,8 +256,8 @@ fn forget(store: &dyn Store, owner: NodeId) -> Result<HintOutcome, StoreError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{JobId, WriteJob};
     use crate::id::Dot;
+    use crate::job::{JobId, WriteJob};
     use crate::message::Refused;
     use crate::replica::absorb;
     use crate::testing::{Disk, Rules, job, key, version};

@@ -4,8 +4,8 @@
 //! [`crate::node`]. Here is what its disk does for that.
 
 use crate::digest::{self, Delta};
-use crate::event::{MoveOutcome, MoveWork, Narrow};
 use crate::id::{BUCKETS, Epoch, Key, KeyspaceId, NodeId, PartitionId, Place};
+use crate::job::{MoveOutcome, MoveWork, Narrow};
 use crate::note;
 use crate::outline::Outline;
 use crate::port::{Change, Durability, StoreError, Table};
@@ -244,7 +244,7 @@ fn remove(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::WriteJob;
+    use crate::job::WriteJob;
     use crate::port::{Read, Store};
     use crate::replica::absorb;
     use crate::testing::{Disk, LWW, PARTITION_BITS, Rules, job, version};

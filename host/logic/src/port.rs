@@ -25,7 +25,7 @@ pub enum Table {
     Log,
     /// Small facts about this data directory.
     Meta,
-    /// Writes kept for other owners, by [`crate::event::HintId`].
+    /// Writes kept for other owners, by [`crate::job::HintId`].
     Hints,
     /// Sums over the records, by which owners compare what they hold: the module `digest`.
     Digests,

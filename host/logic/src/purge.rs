@@ -6,8 +6,8 @@
 //! read as a whole.
 
 use crate::digest::{self, Delta};
-use crate::event::{HintId, Purge, SealOutcome, SealWork};
 use crate::id::{Epoch, Key};
+use crate::job::{HintId, Purge, SealOutcome, SealWork};
 use crate::moves::PART_BYTES_MAX;
 use crate::note;
 use crate::outline::Outline;
@@ -190,9 +190,9 @@ impl Part<'_> {
 mod tests {
     use super::*;
     use crate::cluster::Mark;
-    use crate::event::{Hint, HintJob, HintWork, JobId, WriteJob};
     use crate::hint;
     use crate::id::{NodeId, PartitionId};
+    use crate::job::{Hint, HintJob, HintWork, JobId, WriteJob};
     use crate::port::{Read, Store};
     use crate::replica::absorb;
     use crate::testing::{CARTS, Disk, FIRST, LWW, PARTITION_BITS, Rules, job, key, version};

@@ -14,8 +14,8 @@
 use crate::cluster::Shadows;
 use crate::context::Context;
 use crate::digest::{self, Delta, Digests};
-use crate::event::WriteJob;
 use crate::id::{Dot, Key, KeyspaceId, Place};
+use crate::job::WriteJob;
 use crate::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use crate::mint::Mints;
 use crate::note;

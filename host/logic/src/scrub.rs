@@ -17,8 +17,8 @@
 mod tests;
 
 use crate::digest::{self, Contributions, Delta};
-use crate::event::{Checked, Looked, ScrubOutcome, ScrubWork};
 use crate::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
+use crate::job::{Checked, Looked, ScrubOutcome, ScrubWork};
 use crate::note;
 use crate::outline::Outline;
 use crate::port::{Change, Durability, Store, StoreError, Table};

@@ -61,7 +61,7 @@ pub fn sample(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::WriteJob;
+    use crate::job::WriteJob;
     use crate::port::Durability;
     use crate::replica::absorb;
     use crate::testing::{Disk, FIRST, LWW, Rules, job, key, version};

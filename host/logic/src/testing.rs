@@ -3,8 +3,9 @@
 use crate::cluster::{Addresses, Keyspace, Member, Standing, State};
 use crate::context::Context;
 use crate::digest::{DigestTable, HoldsDigests, recompute};
-use crate::event::{HintId, JobId, WriteJob};
+use crate::event::Input;
 use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use crate::job::{Done, HintId, JobId, Outcome, WriteJob};
 use crate::mint::Mints;
 use crate::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
 use crate::port::{
@@ -478,4 +479,9 @@ pub(crate) fn owners(state: &State, key: &Key) -> Vec<NodeId> {
 pub(crate) fn stranger(state: &State, key: &Key) -> NodeId {
     let owners = owners(state, key);
     *state.members.keys().find(|id| !owners.contains(id)).unwrap()
+}
+
+/// The end of a job that changed no key, for tests that play the disk themselves.
+pub(crate) const fn done(job: JobId, outcome: Outcome) -> Input {
+    Input::Done(Done { job, outcome, changed: Vec::new(), damaged: None })
 }

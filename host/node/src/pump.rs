@@ -13,9 +13,9 @@ use crate::trace::{Parent, Steps, Tracer};
 use arc_swap::ArcSwap;
 use mks_logic::answer::Reply;
 use mks_logic::cluster::{Entry, State};
-use mks_logic::event::{Effect, HintCount, Input, JobId, Ticket};
+use mks_logic::event::{Effect, Input, Ticket};
 use mks_logic::id::{Epoch, NodeId};
-use mks_logic::message::ReadOutcome;
+use mks_logic::job::{Done, HintCount};
 use mks_logic::node::{Figures, Node, ScrubFigures, SyncFigures};
 use mks_logic::operation::OperationKind;
 use mks_logic::port::Resolve;
@@ -108,7 +108,7 @@ struct Pump {
     parts: PumpParts,
     effects: Vec<Effect>,
     /// Reads that needed no disk.
-    found: VecDeque<(JobId, ReadOutcome)>,
+    found: VecDeque<Done>,
     tickets: u64,
     waiting: BTreeMap<Ticket, Waiting>,
     links: BTreeMap<NodeId, Link>,
@@ -231,28 +231,7 @@ impl Pump {
                 self.step(Input::Link { peer, up });
             }
             Event::Arrived { peer } => self.step(Input::Arrived { peer }),
-            Event::Written(done) => {
-                for (job, outcome) in done {
-                    self.step(Input::Written { job, outcome });
-                }
-            }
-            Event::Hinted(done) => {
-                for (job, outcome) in done {
-                    self.step(Input::Hinted { job, outcome });
-                }
-            }
-            Event::Found(done) => {
-                for (job, outcome) in done {
-                    self.step(Input::Found { job, outcome });
-                }
-            }
-            Event::Listed(job, outcome) => self.step(Input::Listed { job, outcome }),
-            Event::Compared(job, found) => self.step(Input::Compared { job, found }),
-            Event::Scrubbed(job, outcome) => self.step(Input::Scrubbed { job, outcome }),
-            Event::Moved(job, outcome) => self.step(Input::Moved { job, outcome }),
-            Event::Sealed(job, outcome) => self.step(Input::Sealed { job, outcome }),
-            Event::Told(job, told) => self.step(Input::Told { job, told }),
-            Event::Damaged(keys) => keys.into_iter().for_each(|key| self.step(Input::Damaged { key })),
+            Event::Done(jobs) => jobs.into_iter().for_each(|done| self.step(Input::Done(done))),
             Event::StoreBroken(reason) => self.broken = Some(Ended::StoreBroken(reason)),
         }
     }
@@ -300,7 +279,7 @@ impl Pump {
             for effect in effects.drain(..) {
                 self.act(effect);
             }
-            next = self.found.pop_front().map(|(job, outcome)| Input::Found { job, outcome });
+            next = self.found.pop_front().map(Input::Done);
         }
         self.effects = effects;
     }
@@ -319,15 +298,7 @@ impl Pump {
                     self.parts.gossip.try_send(address, self.parts.node.incarnation(), &data);
                 }
             }
-            Effect::Write(job) => self.parts.disk.write(job),
-            Effect::Read(job) => self.found.extend(self.parts.disk.read(job)),
-            Effect::List(job) => self.parts.disk.list(job),
-            Effect::Hint(job) => self.parts.disk.hint(job),
-            Effect::Compare { job, work } => self.parts.disk.compare(job, work),
-            Effect::Scrub(job) => self.parts.disk.scrub(job),
-            Effect::Move(job) => self.parts.disk.moves(job),
-            Effect::Seal(job) => self.parts.disk.seals(job),
-            Effect::Ask(job) => self.parts.disk.ask(self.parts.links.clock.moment(job.until), job),
+            Effect::Disk(job) => self.found.extend(self.parts.disk.submit(job)),
             // One that waits is enough: whatever is dropped here is asked for again.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use mks_logic::context::Context;
 use mks_logic::digest::{Buckets, Contributions, Delta, DigestTable, Digests, HoldsDigests, Range, Sums};
-use mks_logic::event::{JobId, WriteJob};
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::job::{JobId, WriteJob};
 use mks_logic::message::WriteOutcome;
 use mks_logic::mint::Mints;
 use mks_logic::outline::{Fingerprint, Outline, OutlineTable};

@@ -1,7 +1,7 @@
 //! A disk in memory: what was not synced is gone after a power cut, and it fails when it is told to.
 
 use bytes::Bytes;
-use mks_logic::event::HintId;
+use mks_logic::job::HintId;
 use mks_logic::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::record::Record;

@@ -8,7 +8,7 @@
 //! **What is absent:** a real clock, thread, socket or disk, and any decision about data.
 
 mod access;
-pub mod chores;
+pub mod jobs;
 pub mod clients;
 mod clocks;
 pub mod dice;

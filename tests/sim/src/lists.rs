@@ -13,8 +13,8 @@ use crate::workloads::Kind;
 use crate::world::{Local, World};
 use bytes::Bytes;
 use mks_logic::answer::{Answer, Reply};
-use mks_logic::event::{Input, ListJob};
 use mks_logic::id::{Key, NodeId, Place};
+use mks_logic::job::{Job, ListJob, Outcome};
 use mks_logic::list::{self, Interval, ListOp};
 use mks_logic::message::{Message, PageOutcome};
 use mks_logic::operation::Operation;
@@ -105,21 +105,19 @@ impl World {
     pub(crate) fn list_soon(&mut self, id: NodeId, job: ListJob) {
         let delay = self.dice.between(20, MS) * self.machine(id).slow;
         if self.dice.chance(50) {
-            self.list(id, &job, delay);
+            self.list(id, job, delay);
         } else {
             self.local(id, delay, Local::List(Box::new(job)));
         }
     }
 
-    pub(crate) fn list(&mut self, id: NodeId, job: &ListJob, delay: u64) {
-        let (mut outcome, damaged) = list::page(self.machine(id).ports(), &job.ask);
-        if let PageOutcome::Page(page) = &mut outcome {
-            self.twist_page(&job.ask, page);
+    pub(crate) fn list(&mut self, id: NodeId, job: ListJob, delay: u64) {
+        let ask = job.ask.clone();
+        let mut done = Job::List(job).run(self.machine(id).ports());
+        if let Outcome::Listed(PageOutcome::Page(page)) = &mut done.outcome {
+            self.twist_page(&ask, page);
         }
-        if let Some(key) = damaged {
-            self.local(id, delay, Local::Input(Box::new(Input::Damaged { key })));
-        }
-        self.local(id, delay, Local::Input(Box::new(Input::Listed { job: job.job, outcome })));
+        self.report_done(id, delay, done);
     }
 
     /// What deliberate bugs make of a page.

@@ -5,10 +5,10 @@ use crate::log::{KEYSPACE, PARTITION_BITS};
 use crate::mutation::Mutation;
 use crate::plan::{MS, part};
 use crate::site::{Phase, Site};
-use crate::world::{Event, Local, Timed, World};
+use crate::world::{Event, Timed, World};
 use mks_logic::cluster::{Entry, Mark};
-use mks_logic::event::{Input, JobId, Purge, SealJob, SealOutcome, SealWork, WriteJob};
 use mks_logic::id::{NodeId, PartitionId};
+use mks_logic::job::{Job, JobId, Outcome, Purge, SealJob, SealOutcome, SealWork, WriteJob};
 use mks_logic::message::Message;
 use mks_logic::node::Node;
 use mks_logic::note::{self, tombstone};
@@ -92,11 +92,7 @@ impl World {
             (Some(Mutation::EpochAlone), SealWork::Purge(purge)) => self.purge_by_epoch(id, purge),
             (_, work) => self.seal_work(id, work),
         };
-        let delay = self.dice.between(20, MS) * self.machine(id).slow;
-        self.local(id, delay, Local::Input(Box::new(Input::Sealed { job: job.job, outcome })));
-        if self.machine(id).disk.is_stopped() {
-            self.local(id, delay, Local::Die);
-        }
+        self.end_job(id, Job::Seal(job).done(Outcome::Sealed(outcome)));
     }
 
     /// A disk removes what is closed as soon as its node hears of that.

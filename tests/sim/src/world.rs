@@ -11,7 +11,7 @@ use crate::machine::Machine;
 use crate::mutation::Mutation;
 use crate::network::{Frame, Network};
 use crate::plan::{MS, Plan, part};
-use crate::rules::{Rules, rehearse};
+use crate::rules::Rules;
 use crate::run::{Report, Violation};
 use crate::sessions::Sessions;
 use crate::site::{Phase, Site};
@@ -20,12 +20,11 @@ use crate::trouble::End;
 use crate::watchers::Watcher;
 use bytes::Bytes;
 use mks_logic::cluster::Entry;
-use mks_logic::event::{Effect, Input, ListJob, MoveJob, ReadJob, Ticket, WriteJob};
+use mks_logic::event::{Effect, Input, Ticket};
 use mks_logic::id::{Incarnation, Key, NodeId};
-use mks_logic::message::{Message, ReadOutcome, Refused, WriteOutcome};
-use mks_logic::replica;
+use mks_logic::job::{ListJob, MoveJob, ReadJob};
+use mks_logic::message::Message;
 use mks_logic::request::Request;
-use mks_logic::sync;
 use mks_logic::time::Clocks;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -403,9 +402,9 @@ impl World {
                 if self.machine(node).opening == opening && self.machine(node).node.is_some() {
                     match what {
                         Local::Commit => self.commit(node),
-                        Local::Read(job) => self.read(node, &job, 0),
-                        Local::List(job) => self.list(node, &job, 0),
-                        Local::Move(job) => self.moves(node, &job),
+                        Local::Read(job) => self.read(node, *job, 0),
+                        Local::List(job) => self.list(node, *job, 0),
+                        Local::Move(job) => self.moves(node, job),
                         Local::Die => {
                             let lasts = self.dice.between(5 * MS, 100 * MS);
                             self.crash(node, self.site.plan.loses_power(), lasts);
@@ -474,37 +473,7 @@ impl World {
                 self.send(id, to, Frame::Message(Box::new(message)));
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
-            Effect::Write(mut job) => {
-                job.fresh &= mutation != Some(Mutation::NoFreshMark);
-                if mutation == Some(Mutation::AckBeforeCommit) {
-                    let input = Input::Written { job: job.job, outcome: WriteOutcome::Held };
-                    self.local(id, 0, Local::Input(Box::new(input)));
-                }
-                self.twist(id, &mut job);
-                self.machine(id).waiting.push(job);
-                self.commit_soon(id);
-            }
-            Effect::Ask(job) => self.ask_code(id, job),
-            Effect::Read(job) => {
-                let delay = self.dice.between(20, MS) * self.machine(id).slow;
-                if self.dice.chance(50) {
-                    self.read(id, &job, delay);
-                } else {
-                    self.local(id, delay, Local::Read(Box::new(job)));
-                }
-            }
-            Effect::List(job) => self.list_soon(id, job),
-            Effect::Hint(job) => self.hint(id, job),
-            Effect::Compare { job, work } => {
-                let bytes_max = self.site.plan.limits.sync_message_bytes_max;
-                let found = sync::found(self.machine(id).ports(), &work, bytes_max);
-
-                let delay = self.dice.between(20, MS) * self.machine(id).slow;
-                self.local(id, delay, Local::Input(Box::new(Input::Compared { job, found })));
-            }
-            Effect::Scrub(job) => self.scrub(id, &job),
-            Effect::Move(job) => self.moves_soon(id, job),
-            Effect::Seal(job) => self.seals(id, job),
+            Effect::Disk(job) => self.submit_job(id, job),
             Effect::Propose { entry } => self.asked_for(entry),
             Effect::Reply { ticket, reply } => {
                 self.replied(id, ticket, &reply);
@@ -521,61 +490,11 @@ impl World {
         self.local(id, after, Local::Die);
     }
 
-    fn read(&mut self, id: NodeId, job: &ReadJob, delay: u64) {
-        let outcome = replica::find(self.machine(id).ports(), &job.key, job.want);
-        if outcome == ReadOutcome::Refused(Refused::DamagedRecord) {
-            self.local(id, delay, Local::Input(Box::new(Input::Damaged { key: job.key.clone() })));
-        }
-        self.local(id, delay, Local::Input(Box::new(Input::Found { job: job.job, outcome })));
-    }
-
     /// A node wants an entry in the epoch log. Some get lost on their way to the leader.
     fn asked_for(&mut self, entry: Entry) {
         if self.dice.chance(10) {
             return;
         }
         self.propose(entry);
-    }
-
-    pub(crate) fn commit_soon(&mut self, id: NodeId) {
-        let delay = self.dice.between(50, 3 * MS);
-        let machine = self.machine(id);
-        if !machine.committing && !machine.waiting.is_empty() {
-            machine.committing = true;
-            let delay = delay * machine.slow;
-            self.local(id, delay, Local::Commit);
-        }
-    }
-
-    fn commit(&mut self, id: NodeId) {
-        let mutation = self.site.plan.mutation;
-        let machine = self.machine(id);
-        let group: Vec<WriteJob> = std::mem::take(&mut machine.waiting);
-        machine.committing = false;
-        let shadows = machine.state.shadowed();
-        let before = self.rows_before(id, &group);
-        let (outcomes, _, trials) = replica::absorb_shadowed(self.machine(id).ports(), &group, &shadows);
-        self.add_again(id, before);
-        trials.iter().for_each(rehearse);
-        let machine = self.machine(id);
-        let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
-        self.check(|invariant, site| invariant.committed(site, id, &group));
-        let delay = self.dice.between(10, MS) * slow;
-        if mutation != Some(Mutation::AckBeforeCommit) {
-            for (job, mut outcome) in group.iter().zip(outcomes) {
-                if let (Some(Mutation::OldName), WriteOutcome::Minted { counter }) = (mutation, &mut outcome) {
-                    *counter -= 1;
-                }
-                if outcome == WriteOutcome::Refused(Refused::DamagedRecord) {
-                    self.local(id, delay, Local::Input(Box::new(Input::Damaged { key: job.key.clone() })));
-                }
-                let job = job.job;
-                self.local(id, delay, Local::Input(Box::new(Input::Written { job, outcome })));
-            }
-        }
-        if stopped {
-            self.die_soon(id, delay);
-        }
-        self.commit_soon(id);
     }
 }

@@ -1,6 +1,6 @@
 use super::*;
-use crate::event::WriteJob;
 use crate::id::{Epoch, Key, KeyspaceId};
+use crate::job::WriteJob;
 use crate::message::{Refused, WriteOutcome};
 use crate::outline::Outline;
 use crate::port::{Change, Durability, Store, StoreError, Table};

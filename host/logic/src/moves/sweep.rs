@@ -4,8 +4,8 @@
 //! starts again.
 
 use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, without};
-use crate::event::MoveOutcome;
 use crate::id::{KeyspaceId, PartitionId, Place};
+use crate::job::MoveOutcome;
 use crate::note;
 use crate::outline::Outline;
 use crate::port::{Change, Durability, StoreError, Table};
@@ -78,8 +78,8 @@ fn remove_from(
 mod tests {
     use super::*;
     use crate::digest::recompute;
-    use crate::event::{MoveWork, WriteJob};
     use crate::id::Key;
+    use crate::job::{MoveWork, WriteJob};
     use crate::moves::work;
     use crate::port::Read;
     use crate::replica::absorb;

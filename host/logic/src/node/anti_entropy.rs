@@ -20,6 +20,7 @@ use crate::digest::{Age, Range};
 use crate::event::Effect;
 use crate::exchange::{Found, SyncAnswer, SyncAsk, Work};
 use crate::id::{Epoch, Key, NodeId, PartitionId};
+use crate::job::{CompareJob, Job};
 use crate::message::{Message, Tag, WriteOutcome};
 use crate::port::{Durability, Resolve, ResolverHash};
 use crate::record::Record;
@@ -339,7 +340,8 @@ impl Node {
 
     fn compare(&mut self, step: &mut Step<'_>, tag: Tag, work: Work) {
         let job = self.job(JobFor::Sync(tag));
-        step.out.push(Effect::Compare { job, work });
+        let bytes_max = self.limits.sync_message_bytes_max;
+        step.out.push(Effect::Disk(Job::Compare(CompareJob { job, work, bytes_max })));
     }
 
     /// The other owner answered. What nobody waits for (any more) is nothing.

@@ -4,7 +4,7 @@
 //! An operation starts from the versions of that read and from this node's own record. The read contains all that was
 //! acknowledged before, so that a removal covers elements from any node. The own record contains all earlier operations
 //! of this node. The writer of this node's records applies the operation ([`crate::replica`]). Calls for readers go
-//! through [`Effect::Ask`]. No plugin runs in this module, because a call may take long.
+//! through [`Job::Ask`]. No plugin runs in this module, because a call may take long.
 //!
 //! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver fails or is late, the read
 //! fails: clients of such keyspaces know no siblings, so a deletion among them could not be shown.
@@ -16,8 +16,9 @@ use crate::answer::{Answer, Reply};
 use crate::cluster::Keyspace;
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Apply, AskJob, Deed, Effect, JobId, Question, Told};
+use crate::event::Effect;
 use crate::id::{Dot, Key};
+use crate::job::{Apply, AskJob, Deed, Job, Question, Told};
 use crate::message::Tag;
 use crate::operation::Operation;
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -204,12 +205,11 @@ impl Node {
             return self.turn_away(step, tag);
         }
         let job = self.job(JobFor::Own(tag));
-        step.out.push(Effect::Ask(AskJob { job, key, code, question, until }));
+        step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code, question, until })));
     }
 
     /// It has answered.
-    pub(super) fn told(&mut self, step: &mut Step<'_>, job: JobId, told: Told) {
-        let Some(JobFor::Own(tag)) = self.take_job(job) else { return };
+    pub(super) fn told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
         if let Some(Op { kind: Kind::List(_), .. }) = self.ops.get(&tag) {
             return self.list_told(step, tag, told);
         }

@@ -10,8 +10,9 @@ use super::linger::After;
 use super::own::WriteAsked;
 use super::{Cause, HintDropped, JobFor, Kind, Node, Op, SOON, Step};
 use crate::cluster::TableDigest;
-use crate::event::{Effect, Hint, HintCount, HintId, HintJob, HintOutcome, HintWork, JobId};
+use crate::event::Effect;
 use crate::id::{Epoch, NodeId, PartitionId};
+use crate::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork, Job, JobId};
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::port::Durability;
 use crate::time::{Hlc, MonoUs};
@@ -174,7 +175,7 @@ impl Node {
     fn hint_job(&mut self, step: &mut Step<'_>, whose: For, work: HintWork) {
         let job = self.serial.job();
         self.hints.jobs.insert(job, whose);
-        step.out.push(Effect::Hint(HintJob { job, work }));
+        step.out.push(Effect::Disk(Job::Hint(HintJob { job, work })));
     }
 
     /// A write is over: whoever does not hold it and would take it is owed a hint.

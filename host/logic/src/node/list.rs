@@ -1,13 +1,14 @@
 //! Pages of keys: ranges over sort keys, and the steps of a scan. What one page is made of is in [`crate::list`].
 
+use super::JobFor;
 use super::guest::{quarantine, settled};
-use super::own::JobFor;
 use super::{Client, Kind, Node, Op, Step, Waiter};
 use crate::cluster::QUERIES_LEVEL;
 use crate::error::OpError;
-use crate::event::{AskJob, Effect, ListJob, Question, Told};
+use crate::event::Effect;
 use crate::get::ReadOp;
 use crate::id::{Key, NodeId};
+use crate::job::{AskJob, Job, ListJob, Question, Told};
 use crate::list::{Found, Interval, ListOp, Next};
 use crate::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
 use crate::page::{Listing, PageAsk, Show, Span};
@@ -73,7 +74,7 @@ impl Node {
                 self.listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
             } else {
                 let job = self.job(JobFor::Own(tag));
-                step.out.push(Effect::List(ListJob { job, ask }));
+                step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
             }
         }
     }
@@ -151,7 +152,7 @@ impl Node {
         let key = found[0].listed.key.clone();
         op.keep(found, stop);
         let question = Question::Many(questions);
-        step.out.push(Effect::Ask(AskJob { job, key, code: policy.resolver, question, until: *until }));
+        step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code: policy.resolver, question, until: *until })));
     }
 
     /// Owners that a page found behind get what they lack.

@@ -21,6 +21,7 @@ mod figures;
 mod forward;
 mod guest;
 mod hints;
+mod jobs;
 mod linger;
 mod list;
 mod moves;
@@ -44,14 +45,14 @@ mod write;
 use crate::batch::BatchOp;
 use crate::cluster::State;
 use crate::error::OpError;
-use crate::event::{Effect, Input, JobId, Ticket};
+use crate::event::{Effect, Input, Ticket};
 use crate::get::ReadOp;
 use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::latency::Latencies;
 use crate::limits::Limits;
 use crate::list::ListOp;
 use crate::member::{GossipSettings, Membership};
-use crate::message::{Message, Refused, Tag, WriteOutcome};
+use crate::message::{Message, Refused, Tag};
 use crate::port::Resolve;
 use crate::put::WriteOp;
 use crate::request::Request;
@@ -67,7 +68,7 @@ pub use figures::{Figures, HintDropped, Load};
 use guest::GuestOp;
 use hints::Hints;
 pub use hints::NeedsSync;
-use own::JobFor;
+use jobs::{JobFor, Jobs};
 use recall::{Claims, RecallOp};
 pub use repair::Cause;
 use repair::Repairs;
@@ -188,13 +189,7 @@ pub struct Node {
     hedges: BTreeSet<(MonoUs, Tag)>,
     /// How long recent reads took.
     latencies: Latencies,
-    jobs: BTreeMap<JobId, JobFor>,
-    /// Those of `jobs` that are for comparisons and scrubbing: they take no client's place, and have bounds of their
-    /// own.
-    jobs_in_background: usize,
-    /// Bytes of the values of those that are large; the others are bounded by their number.
-    large_jobs: BTreeMap<JobId, usize>,
-    large_bytes: usize,
+    jobs: Jobs,
     peers: BTreeMap<NodeId, Peer>,
     membership: Option<Membership>,
     memory: Memory,
@@ -254,10 +249,7 @@ impl Node {
             deadlines: BTreeSet::new(),
             hedges: BTreeSet::new(),
             latencies: Latencies::default(),
-            jobs: BTreeMap::new(),
-            jobs_in_background: 0,
-            large_jobs: BTreeMap::new(),
-            large_bytes: 0,
+            jobs: Jobs::default(),
             peers: BTreeMap::new(),
             membership: None,
             memory,
@@ -280,7 +272,6 @@ impl Node {
 
     /// Takes one input; effects are appended to `out` in the order in which they must happen.
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
-        let earlier_effects = out.len();
         let mut step = Step { now, resolve, out };
         match input {
             Input::Client { ticket, request } => self.ask(&mut step, Waiter::Client(ticket), request),
@@ -290,58 +281,12 @@ impl Node {
             Input::Link { peer, up } => self.link(&mut step, peer, up),
             Input::Arrived { peer } => self.arrived(&mut step, peer),
             Input::Datagram { from, incarnation, data } => self.gossiped(&mut step, from, incarnation, &data),
-            Input::Written { job, outcome } => self.write_ended(&mut step, job, outcome),
-            Input::Found { job, outcome } => match self.take_job(job) {
-                Some(JobFor::Own(tag)) => self.found(&mut step, tag, self.me, outcome),
-                Some(JobFor::Peer { node, tag }) => self.send(&mut step, node, Message::Found { tag, outcome }),
-                Some(JobFor::Watch(_) | JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
-            },
-            Input::Listed { job, outcome } => match self.take_job(job) {
-                Some(JobFor::Own(tag)) => self.listed(&mut step, tag, self.me, outcome),
-                Some(JobFor::Peer { node, tag }) => self.send(&mut step, node, Message::Listed { tag, outcome }),
-                Some(JobFor::Watch(_) | JobFor::Sync(_) | JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
-            },
+            Input::Done(done) => self.job_done(&mut step, done),
             Input::Supports { peer, level } => self.peers.entry(peer).or_default().level = Some(level),
-            Input::Hinted { job, outcome } => self.hinted(&mut step, job, outcome),
             Input::Cluster(state) => self.cluster(&mut step, state),
             Input::Tick => self.tick(&mut step),
-            Input::Compared { job, found } => {
-                if let Some(JobFor::Sync(tag)) = self.take_job(job) {
-                    self.compared(&mut step, tag, found);
-                }
-            }
             Input::Repair { partition } => self.sync_demanded(&mut step, partition),
-            Input::Scrubbed { job, outcome } => {
-                if self.take_job(job).is_some() {
-                    self.log_change(&mut step, job);
-                    self.scrubbed(&mut step, job, outcome);
-                }
-            }
             Input::Scrub { partition } => self.scrub_requested(&mut step, partition),
-            Input::Damaged { key } => self.scrub_met(&mut step, &key),
-            Input::Moved { job, outcome } => match self.take_job(job) {
-                Some(JobFor::Sync(tag)) => self.serve_flushed(&mut step, tag, &outcome),
-                Some(JobFor::Move) => self.moved(&mut step, job, outcome),
-                _ => {}
-            },
-            Input::Sealed { job, outcome } => {
-                if self.take_job(job).is_some() {
-                    self.sealed(&mut step, job, &outcome);
-                }
-            }
-            Input::Told { job, told } => self.told(&mut step, job, told),
-        }
-        self.watches.expect_writes(&out[earlier_effects..]);
-    }
-
-    fn write_ended(&mut self, step: &mut Step<'_>, job: JobId, outcome: WriteOutcome) {
-        self.watch_written(step, job, &outcome);
-        match self.take_job(job) {
-            Some(JobFor::Own(tag)) => self.written(step, tag, self.me, &outcome),
-            Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Written { tag, outcome }),
-            Some(JobFor::Sync(tag)) => self.sync_written(step, tag, &outcome),
-            Some(JobFor::Watch(tag)) => self.caught_up(step, tag, &outcome),
-            Some(JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
         }
     }
 
@@ -394,7 +339,7 @@ impl Node {
             lingering: self.lingering,
             operations_bytes: self.ops_bytes,
             deadlines: self.deadlines.len(),
-            jobs: self.jobs.len() - self.jobs_in_background,
+            jobs: self.jobs.for_clients(),
             early: self.early.len(),
             awaiting_epoch: self.awaiting_epoch.len(),
             hedges: self.hedges.len(),
@@ -449,26 +394,6 @@ impl Node {
 
     fn tag(&mut self) -> Tag {
         self.serial.tag()
-    }
-
-    fn job(&mut self, whose: JobFor) -> JobId {
-        let job = self.serial.job();
-        self.add_job(job, whose);
-        job
-    }
-
-    fn add_job(&mut self, job: JobId, whose: JobFor) {
-        self.jobs_in_background += usize::from(whose.is_background());
-        self.jobs.insert(job, whose);
-    }
-
-    fn take_job(&mut self, job: JobId) -> Option<JobFor> {
-        let whose = self.jobs.remove(&job)?;
-        self.jobs_in_background -= usize::from(whose.is_background());
-        if !self.large_jobs.is_empty() {
-            self.large_bytes -= self.large_jobs.remove(&job).unwrap_or(0);
-        }
-        Some(whose)
     }
 
     fn dot(&mut self) -> Dot {

@@ -10,9 +10,10 @@ mod tests;
 use super::anti_entropy::{Mover, Pair};
 use super::{JobFor, Node, SOON, Step};
 use crate::cluster::Entry;
-use crate::event::{Effect, JobId, MoveJob, MoveOutcome, MoveWork, Narrow};
+use crate::event::Effect;
 use crate::exchange::SyncRefused;
 use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
+use crate::job::{Job, JobId, MoveJob, MoveOutcome, MoveWork, Narrow};
 use crate::moves::{MoveError, Moving, Phase, Way};
 use crate::sync::{End, Tally};
 use crate::time::MonoUs;
@@ -189,7 +190,7 @@ impl Node {
 
     /// Whether all writes are done that this node had taken before the change under way began.
     pub(super) fn is_drained(&self) -> bool {
-        self.jobs.first_key_value().is_none_or(|(job, _)| *job > self.moves.before)
+        self.jobs.oldest().is_none_or(|job| job > self.moves.before)
     }
 
     /// Old owners that a partition is fetched from: for each number of copies, and how many of them it takes so that
@@ -305,7 +306,7 @@ impl Node {
             return;
         }
         if matches!(self.moves.survey, Survey::Due(at) if at <= now) {
-            if self.jobs.first_key_value().is_some_and(|(job, _)| *job <= self.moves.lost) {
+            if self.jobs.oldest().is_some_and(|job| job <= self.moves.lost) {
                 self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000 / SOON);
             } else {
                 self.moves.survey = Survey::Asked;
@@ -336,7 +337,7 @@ impl Node {
     fn move_job(&mut self, step: &mut Step<'_>, whose: For, work: MoveWork) {
         let job = self.job(JobFor::Move);
         self.moves.jobs.insert(job, whose);
-        step.out.push(Effect::Move(MoveJob { job, work }));
+        step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
     /// The epoch that must survive a power cut before this node may report it: that of a closing, or of a drop.
@@ -409,7 +410,7 @@ impl Node {
     /// Hands what is here of a partition to the next of its owners; when they hold it, it is kept for a while.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
-        let first_job = self.jobs.first_key_value().map(|(job, _)| *job);
+        let first_job = self.jobs.oldest();
         if first_job.is_some_and(|job| job <= one.since) {
             // Something that this node took as an owner is on its way to the disk.
             self.put_off(step.now.mono_us, partition, Way::Out, None);

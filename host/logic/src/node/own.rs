@@ -1,46 +1,17 @@
 //! The side of a node that holds partitions: what peers may ask of it.
 
 use super::table::Compared;
-use super::{Node, Step};
+use super::{JobFor, Node, Step};
 use crate::context::Context;
-use crate::event::{Apply, Effect, ListJob, ReadJob, WriteJob};
+use crate::event::Effect;
 use crate::id::{Dot, Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::job::{Apply, Job, ListJob, ReadJob, WriteJob};
 use crate::message::{Message, PageOutcome, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::page::PageAsk;
 use crate::port::{Durability, Policy};
 use crate::receipt::ReceiptId;
 use crate::version::Version;
 use alloc::vec::Vec;
-
-/// Jobs with smaller values are bounded by their number alone.
-const LARGE_BYTES: usize = 4 << 10;
-
-/// Whose job the disk does.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum JobFor {
-    Own(Tag),
-    Peer {
-        node: NodeId,
-        tag: Tag,
-    },
-    /// A write by which this node catches up for the poll of a watcher.
-    Watch(Tag),
-    /// A comparison with another owner, of our own or of a peer's.
-    Sync(Tag),
-    /// A look at what the disk really holds.
-    Scrub,
-    /// Work for partitions that move.
-    Move,
-    /// Work for seals.
-    Seal,
-}
-
-impl JobFor {
-    /// True when no client waits for it.
-    pub(super) const fn is_background(self) -> bool {
-        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Seal)
-    }
-}
 
 impl Node {
     /// A peer asks for a write or a read of a record of ours.
@@ -77,7 +48,7 @@ impl Node {
                     Ok(_) if self.scrub.may_lack_writes(&key) => ReadOutcome::Refused(Refused::Busy),
                     Ok(_) => {
                         let job = self.job(JobFor::Peer { node: from, tag });
-                        step.out.push(Effect::Read(ReadJob { job, key, want }));
+                        step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
                     // It was an owner, or there was such a keyspace, when this was sent: the coordinator looks again.
@@ -136,7 +107,7 @@ impl Node {
             Ok(_) if self.may_lack(&ask.span) => PageOutcome::Refused(Refused::Busy),
             Ok(_) => {
                 let job = self.job(JobFor::Peer { node: from, tag });
-                step.out.push(Effect::List(ListJob { job, ask }));
+                step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
             // It was an owner, or there was such a keyspace, when this was sent: the coordinator looks again.
@@ -157,7 +128,7 @@ impl Node {
             Err(WriteOutcome::StaleEpoch { current: self.state.epoch })
         } else if let Some(outcome) = late {
             Err(outcome)
-        } else if self.large_bytes >= self.limits.operations_bytes_max {
+        } else if self.jobs.large_bytes() >= self.limits.operations_bytes_max {
             Err(WriteOutcome::Refused(Refused::Busy))
         } else if self.is_from_future(step.now, from, asked.version.written) {
             Err(WriteOutcome::Refused(Refused::StampFromFuture))
@@ -226,7 +197,7 @@ impl Node {
 
     /// Whether as many jobs wait for our disk as may, whoever they are for.
     pub(super) fn disk_is_busy(&self) -> bool {
-        self.jobs.len() - self.jobs_in_background >= self.limits.disk_jobs_max
+        self.jobs.for_clients() >= self.limits.disk_jobs_max
     }
 
     pub(super) fn write_here(&mut self, step: &mut Step<'_>, whose: JobFor, asked: WriteAsked, policy: Policy) {
@@ -237,20 +208,16 @@ impl Node {
         // Nobody but its coordinator has a version without a name. The clock moved for this write alone.
         let mint = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.job(whose);
-        let bytes = version.value_bytes();
-        if bytes > LARGE_BYTES {
-            self.large_bytes += bytes;
-            self.large_jobs.insert(job, bytes);
-        }
+        self.jobs.note_value(job, version.value_bytes());
         let fresh = fresh && !ordered;
         let job =
             WriteJob { job, key, version, past, mint, fresh, durability, policy, replaces, beside, apply, receipt };
-        step.out.push(Effect::Write(job));
+        step.out.push(Effect::Disk(Job::Write(job)));
     }
 
     pub(super) fn read_here(&mut self, step: &mut Step<'_>, tag: Tag, key: Key, want: Want) {
         let job = self.job(JobFor::Own(tag));
-        step.out.push(Effect::Read(ReadJob { job, key, want }));
+        step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
     }
 }
 

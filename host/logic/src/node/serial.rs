@@ -1,6 +1,6 @@
 //! The node's counter: identifiers of questions and of disk jobs, and random draws.
 
-use crate::event::JobId;
+use crate::job::JobId;
 use crate::message::Tag;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -9,8 +9,9 @@ mod tests;
 use super::agenda::{self, Due};
 use super::{JobFor, Kind, Node, Op, SOON, Step};
 use crate::cluster::{Entry, Keyspace, Mark};
-use crate::event::{Effect, JobId, Purge, SealJob, SealOutcome, SealWork};
+use crate::event::Effect;
 use crate::id::{Epoch, NodeId, PartitionId};
+use crate::job::{Job, JobId, Purge, SealJob, SealOutcome, SealWork};
 use crate::time::{Hlc, MonoUs};
 use crate::version::Version;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -238,7 +239,7 @@ impl Node {
     }
 
     fn jobs_after(&self, job: JobId) -> bool {
-        self.jobs.first_key_value().is_none_or(|(first, _)| *first > job)
+        self.jobs.oldest().is_none_or(|first| first > job)
     }
 
     /// The epoch log moved on.
@@ -343,7 +344,7 @@ impl Node {
     fn seal_job(&mut self, step: &mut Step<'_>, whose: For, work: SealWork) {
         let job = self.job(JobFor::Seal);
         self.gc.jobs.insert(job, whose);
-        step.out.push(Effect::Seal(SealJob { job, work }));
+        step.out.push(Effect::Disk(Job::Seal(SealJob { job, work })));
     }
 
     /// Something new is to be said to the epoch log; what else there will be soon goes with it.

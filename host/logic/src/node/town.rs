@@ -4,20 +4,15 @@ use super::{Node, NodeOptions, SyncFigures};
 use crate::answer::Reply;
 use crate::cluster::{Entry, LEVEL, State};
 use crate::digest::{Age, Range};
-use crate::event::{Effect, Input, MoveWork, Ticket, WriteJob};
+use crate::event::{Effect, Input, Ticket};
 use crate::exchange::Work;
-use crate::hint;
 use crate::id::{Epoch, NodeId, PartitionId};
+use crate::job::{Done, Job, MoveJob, MoveWork, WriteJob};
 use crate::limits::Limits;
-use crate::list;
 use crate::member::GossipSettings;
-use crate::message::{Message, ReadOutcome, Refused, WriteOutcome};
-use crate::moves;
-use crate::purge;
-use crate::replica::{absorb, find};
-use crate::scrub;
-use crate::sync::found;
-use crate::testing::{Disk, PARTITION_BITS, Rules, Tallies, formed, job, key, version};
+use crate::message::{Message, WriteOutcome};
+use crate::replica::absorb;
+use crate::testing::{Disk, PARTITION_BITS, Rules, formed, job, key, version};
 use crate::time::{Clocks, Hlc, Now};
 use crate::version::Version;
 use std::collections::{BTreeMap, VecDeque};
@@ -39,7 +34,7 @@ pub(super) struct Town {
     /// What is wrong with the resolvers of some nodes.
     pub(super) rules: BTreeMap<NodeId, Rules>,
     /// Partitions that disks are dropping, if that takes time: which ones, and what a node hears when it is done.
-    pub(super) drops: Option<Vec<(NodeId, PartitionId, Input)>>,
+    pub(super) drops: Option<Vec<(NodeId, PartitionId, Done)>>,
 }
 
 const BIRTH_MS: u64 = 1_800_000_000_000;
@@ -152,55 +147,17 @@ impl Town {
             for effect in out {
                 match effect {
                     Effect::Send { to, message } => self.wire.push_back((id, to, message)),
-                    Effect::Write(job) => {
-                        let outcome = absorb(disk.ports(&rules), core::slice::from_ref(&job)).0.remove(0);
-                        if outcome == WriteOutcome::Refused(Refused::DamagedRecord) {
-                            inputs.push_back(Input::Damaged { key: job.key });
+                    Effect::Disk(job) => {
+                        let reads_records = matches!(&job, Job::Compare(job) if !matches!(job.work, Work::Sums(_)));
+                        self.records_read += usize::from(reads_records);
+                        match (&mut self.drops, &job) {
+                            (Some(drops), Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) => {
+                                drops.push((id, *partition, job.run(disk.ports(&rules))));
+                            }
+                            _ => inputs.push_back(Input::Done(job.run(disk.ports(&rules)))),
                         }
-                        inputs.push_back(Input::Written { job: job.job, outcome });
-                    }
-                    Effect::Read(job) => {
-                        let outcome: ReadOutcome = find(disk.ports(&rules), &job.key, job.want);
-                        if outcome == ReadOutcome::Refused(Refused::DamagedRecord) {
-                            inputs.push_back(Input::Damaged { key: job.key });
-                        }
-                        inputs.push_back(Input::Found { job: job.job, outcome });
-                    }
-                    Effect::List(job) => {
-                        let (outcome, damaged) = list::page(disk.ports(&rules), &job.ask);
-                        inputs.extend(damaged.map(|key| Input::Damaged { key }));
-                        inputs.push_back(Input::Listed { job: job.job, outcome });
-                    }
-                    Effect::Ask(job) => {
-                        let told = job.ask(&Tallies, &rules);
-                        inputs.push_back(Input::Told { job: job.job, told });
-                    }
-                    Effect::Compare { job, work } => {
-                        self.records_read += usize::from(!matches!(work, Work::Sums(_)));
-                        let found = found(disk.ports(&rules), &work, 64 << 10);
-                        inputs.push_back(Input::Compared { job, found });
-                    }
-                    Effect::Hint(job) => {
-                        let outcome = hint::work(disk, core::slice::from_ref(&job)).remove(0);
-                        inputs.push_back(Input::Hinted { job: job.job, outcome });
-                    }
-                    Effect::Scrub(job) => {
-                        let outcome = scrub::work(disk.ports(&rules), &job.work);
-                        inputs.push_back(Input::Scrubbed { job: job.job, outcome });
                     }
                     Effect::Reply { ticket, reply } => self.replies.push((ticket, reply)),
-                    Effect::Move(job) => {
-                        let outcome = moves::work(disk.ports(&rules), &job.work);
-                        let done = Input::Moved { job: job.job, outcome };
-                        match (&mut self.drops, job.work) {
-                            (Some(drops), MoveWork::Drop { partition, .. }) => drops.push((id, partition, done)),
-                            _ => inputs.push_back(done),
-                        }
-                    }
-                    Effect::Seal(job) => {
-                        let outcome = purge::work(disk.ports(&rules), &job.work);
-                        inputs.push_back(Input::Sealed { job: job.job, outcome });
-                    }
                     Effect::Propose { entry } => self.log.push_back(entry),
                     Effect::Datagram { .. } => {}
                 }

@@ -6,13 +6,13 @@
 
 mod log;
 
+use super::JobFor;
 use super::dispatch::Route;
-use super::own::{JobFor, WriteAsked};
+use super::own::WriteAsked;
 use super::{Client, Kind, Node, Op, Step, Waiter};
 use crate::answer::{Answer, Reply};
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Effect, JobId, ScrubJob, ScrubWork};
 use crate::id::{Key, NodeId};
 use crate::list::Watched;
 use crate::message::{Refused, Tag, WriteOutcome};
@@ -23,7 +23,7 @@ use crate::replica;
 use crate::time::MonoUs;
 use crate::watch::{Cursor, Pass, Poll, Polled, Since, Source};
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use log::{ChangeLog, Scope};
@@ -37,22 +37,15 @@ const SWEEP_US: u64 = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     log: ChangeLog,
-    /// Keys of unfinished writes, watched or not: a watch may begin before they end.
-    writing: BTreeMap<JobId, Key>,
     paused_until: MonoUs,
     sweep_at: MonoUs,
 }
 
 impl Watches {
-    /// Notes the keys that these effects will change.
-    pub(super) fn expect_writes(&mut self, effects: &[Effect]) {
-        for effect in effects {
-            let (job, key) = match effect {
-                Effect::Write(write) => (write.job, &write.key),
-                Effect::Scrub(ScrubJob { job, work: ScrubWork::Mend { key, .. } }) => (*job, key),
-                _ => continue,
-            };
-            self.writing.insert(job, key.clone());
+    /// Leaves watchers to the other owners for a while if this node's store could not take a write.
+    pub(super) const fn pause_if_refused(&mut self, now_us: MonoUs, outcome: &WriteOutcome) {
+        if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
+            self.paused_until = now_us + STORE_PAUSE_US;
         }
     }
 }
@@ -268,25 +261,14 @@ impl Node {
         }
     }
 
-    /// A write to this node's store has ended.
-    pub(super) fn watch_written(&mut self, step: &mut Step<'_>, job: JobId, outcome: &WriteOutcome) {
-        if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
-            self.watches.paused_until = step.now.mono_us + STORE_PAUSE_US;
+    /// Appends a key that a disk job has changed to the change log, and answers the polls that waited for it.
+    pub(super) fn log_change(&mut self, step: &mut Step<'_>, key: &Key) {
+        if self.watches.log.is_idle() {
+            return;
         }
-        // A write that failed in the store may be visible all the same.
-        if outcome.is_held() || matches!(outcome, WriteOutcome::Refused(_)) {
-            self.log_change(step, job);
-        } else {
-            self.watches.writing.remove(&job);
-        }
-    }
-
-    /// Appends the key of a finished job to the change log, and answers the polls that waited for it.
-    pub(super) fn log_change(&mut self, step: &mut Step<'_>, job: JobId) {
-        let Some(key) = self.watches.writing.remove(&job).filter(|_| !self.watches.log.is_idle()) else { return };
         for scope in Scope::around(key.keyspace, key.place(self.state.partition_bits)) {
             if self.watches.log.records(scope) {
-                self.log_change_in(step, scope, &key);
+                self.log_change_in(step, scope, key);
             }
         }
     }

@@ -2,8 +2,8 @@
 
 use super::{Ports, Slot};
 use crate::digest;
-use crate::event::{Apply, Deed, WriteJob};
 use crate::id::Dot;
+use crate::job::{Apply, Deed, WriteJob};
 use crate::message::{Refused, WriteOutcome};
 use crate::port::{NewState, StoreError, TypeError};
 use crate::receipt::{self, Receipt};

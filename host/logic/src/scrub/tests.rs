@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::digest::{Age, Range, Sums};
-use crate::event::WriteJob;
+use crate::job::WriteJob;
 use crate::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use crate::port::{Read as _, Store};
 use crate::replica::{absorb, find};

@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::digest::{Age, root};
-use crate::event::WriteJob;
 use crate::exchange::{Found, Work, record_bytes};
 use crate::id::{Epoch, KeyspaceId, PartitionId};
+use crate::job::WriteJob;
 use crate::port::Durability;
 use crate::replica::absorb;
 use crate::testing::{Disk, PARTITION_BITS, Rules, formed, job, version};

@@ -288,6 +288,7 @@ impl Booted {
         let (gossip, datagrams) = gossip::open(gossip, &self.basics.key, me, state.cluster, on_drop)
             .context("can't use the gossip socket")?;
         let digests = Arc::new(digests);
+        let clock = NodeClock::new(self.config.node.test_clock_offset_ms);
         let disk = DiskParts {
             store: Arc::clone(&self.opened.store),
             resolve: Arc::clone(&self.basics.sandbox) as _,
@@ -298,7 +299,7 @@ impl Booted {
             digests: Arc::clone(&digests) as _,
             mints: Arc::default(),
             shadows: Arc::clone(self.basics.plugins.shadows()),
-            sync_message_bytes_max: self.config.limits.sync_message_bytes_max,
+            clock: Arc::clone(&clock),
             events: events.clone(),
         };
         let node = Node::new(NodeOptions {
@@ -320,7 +321,7 @@ impl Booted {
                 trust: self.basics.trust.clone(),
                 metrics: Arc::clone(&self.basics.metrics),
                 events,
-                clock: NodeClock::new(self.config.node.test_clock_offset_ms),
+                clock,
                 outbox_bytes_max: self.basics.budget.outbox,
             },
             metrics: Arc::clone(&self.basics.metrics),

@@ -1,26 +1,9 @@
-//! The disk's part of a scrub, and the log lines that name what it found.
+//! Logs the damage that a scrub job has found or repaired.
 
-use super::DiskParts;
-use crate::event::Event;
 use mks_logic::digest::key_hash;
-use mks_logic::event::{ScrubJob, ScrubOutcome, ScrubWork};
-use mks_logic::id::Key;
-use mks_logic::scrub;
+use mks_logic::job::{ScrubOutcome, ScrubWork};
 
-/// Does it and says what came of it. False when there is nobody to tell.
-pub(super) fn job(parts: &DiskParts, ScrubJob { job, work }: ScrubJob) -> bool {
-    let outcome = scrub::work(parts.ports(), &work);
-    name(parts, &work, &outcome);
-    parts.events.blocking_send(Event::Scrubbed(job, outcome)).is_ok()
-}
-
-/// Clients met damaged records. False when there is nobody to tell.
-pub(super) fn met<'a>(parts: &DiskParts, keys: impl Iterator<Item = &'a Key>) -> bool {
-    let keys: Vec<Key> = keys.cloned().collect();
-    keys.is_empty() || parts.events.blocking_send(Event::Damaged(keys)).is_ok()
-}
-
-fn name(parts: &DiskParts, work: &ScrubWork, outcome: &ScrubOutcome) {
+pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &ScrubOutcome) {
     match (work, outcome) {
         (ScrubWork::Check { partition, bucket }, ScrubOutcome::Checked(checked)) => {
             for engine_key in &checked.damaged {
@@ -53,7 +36,7 @@ fn name(parts: &DiskParts, work: &ScrubWork, outcome: &ScrubOutcome) {
             );
         }
         (ScrubWork::Mend { key, record }, ScrubOutcome::Mended) => {
-            let key = format!("{:016x}", key_hash(&key.engine_key(parts.partition_bits)));
+            let key = format!("{:016x}", key_hash(&key.engine_key(partition_bits)));
             let versions = record.versions().len();
             tracing::info!(key, versions, "a damaged record was restored from other owners");
         }

@@ -4,8 +4,8 @@
 //! all others wait. Here each keyspace has a budget of that thread's time: its writes are done in slices, and while
 //! other keyspaces write as well, it rests after each slice.
 
-use mks_logic::event::WriteJob;
 use mks_logic::id::KeyspaceId;
+use mks_logic::job::WriteJob;
 use mks_logic::port::{ResolverHash, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -141,8 +141,8 @@ pub(super) type Costs = BTreeMap<ResolverHash, Duration>;
 mod tests {
     use super::*;
     use mks_logic::context::Context;
-    use mks_logic::event::JobId;
     use mks_logic::id::{Dot, Epoch, Key};
+    use mks_logic::job::JobId;
     use mks_logic::port::{Durability, Policy};
     use mks_logic::time::Hlc;
     use mks_logic::version::Version;

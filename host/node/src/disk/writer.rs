@@ -1,19 +1,17 @@
 //! The thread that writes: it gathers jobs, and commits them as one batch.
 
+use super::parts::{DiskParts, total_if_doubled};
 use super::turns::{Costs, Turns};
-use super::{DiskParts, move_job, news, scrub, tell};
-use crate::event::Event;
 use bytes::Bytes;
-use mks_logic::event::{HintJob, HintOutcome, HintWork, MoveJob, ScrubJob, SealJob, SealOutcome, WriteJob};
 use mks_logic::hint;
 use mks_logic::id::Dot;
-use mks_logic::message::{Refused, WriteOutcome};
+use mks_logic::job::{HintJob, HintWork, Job, Outcome, WriteJob};
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
-use mks_logic::purge;
 use mks_logic::replica::{self, Ports};
 use mks_logic::time::Hlc;
+use mks_logic::version::Version;
 use std::collections::VecDeque;
 use std::mem::take;
 use std::sync::atomic::AtomicU64;
@@ -31,48 +29,17 @@ const CHORES_TIME: Duration = Duration::from_millis(2);
 /// While clients write, the rest after them is so many times as long.
 const CHORES_REST: u32 = 3;
 
-/// What the writer does.
-#[derive(Debug)]
-pub(super) enum Work {
-    Write(WriteJob),
-    Hint(HintJob),
-    Chore(Chore),
-}
-
-/// Work for which no request waits.
-#[derive(Debug)]
-pub(super) enum Chore {
-    Scrub(ScrubJob),
-    Move(MoveJob),
-    Seal(SealJob),
-}
-
-impl Work {
-    fn value_bytes(&self) -> usize {
-        let version = match self {
-            // What it becomes is about as large as what was read.
-            Self::Write(WriteJob { apply: Some(apply), .. }) => {
-                return apply.seen.iter().filter_map(|v| v.value.as_ref()).map(Bytes::len).sum();
-            }
-            Self::Write(job) => &job.version,
-            Self::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => &hint.version,
-            Self::Hint(_) | Self::Chore(_) => return 0,
-        };
-        version.value.as_ref().map_or(0, Bytes::len)
-    }
-}
-
 /// Versions that resolvers left beside each other since the start.
 static UNSETTLED: AtomicU64 = AtomicU64::new(0);
 
 /// Runs until the node stops.
-pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Work>>) {
+pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     let meter = Meter::new(parts);
     let (mut waiting, mut turns, mut arrived) = (VecDeque::new(), Turns::default(), 0);
     let (mut chores, mut rest_until) = (VecDeque::new(), Instant::now());
     loop {
         if waiting.is_empty() {
-            let may_do = |(arrived, _): &(u64, Chore)| turns.oldest().is_none_or(|oldest| *arrived < oldest);
+            let may_do = |(arrived, _): &(u64, Job)| turns.oldest().is_none_or(|oldest| *arrived < oldest);
             let chores_at = chores.front().is_some_and(may_do).then_some(rest_until);
             let next = turns.wake().into_iter().chain(chores_at).min();
             let handed = match next {
@@ -93,16 +60,17 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Work>>) {
         while jobs < GROUP_JOBS_MAX && bytes < GROUP_BYTES_MAX {
             let Some(work) = waiting.pop_front() else { break };
             (jobs, arrived) = (jobs + 1, arrived + 1);
-            bytes += work.value_bytes() + rewritten_bytes(parts, &work);
+            bytes += value_bytes(&work) + rewritten_bytes(parts, &work);
             match work {
-                Work::Write(job) => writes.extend(turns.take(Instant::now(), arrived, job)),
-                Work::Hint(job) => hints.push(job),
-                Work::Chore(chore) => chores.push_back((arrived, chore)),
+                Job::Write(job) => writes.extend(turns.take(Instant::now(), arrived, job)),
+                Job::Hint(job) => hints.push(job),
+                chore => chores.push_back((arrived, chore)),
             }
         }
         writes.extend(turns.due(Instant::now()));
         // Requests wait for the writes, and for hints only where a sloppy write counts on them.
-        if !(commit(parts, &meter, &mut turns, &writes) && settle_hints(parts, &hints)) {
+        let clients_write = writes.iter().any(|job| job.fresh);
+        if !(commit(parts, &meter, &mut turns, writes) && commit_hints(parts, hints)) {
             return;
         }
         let begun = Instant::now();
@@ -111,22 +79,17 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Work>>) {
                 return;
             }
             let rest = begun.elapsed() * CHORES_REST;
-            rest_until = if writes.iter().any(|job| job.fresh) { Instant::now() + rest } else { begun };
+            rest_until = if clients_write { Instant::now() + rest } else { begun };
         }
     }
 }
 
 /// Does some of the chores, in the order in which they came: there may be hundreds of them, and writes come between.
 /// What was written before a flush is committed by then: a chore waits for `oldest`, a write that came before it.
-fn do_chores(parts: &DiskParts, chores: &mut VecDeque<(u64, Chore)>, oldest: Option<u64>) -> bool {
+fn do_chores(parts: &DiskParts, chores: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + CHORES_TIME;
     while let Some((_, chore)) = chores.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
-        let goes_on = match chore {
-            Chore::Scrub(job) => scrub::job(parts, job),
-            Chore::Move(job) => move_job(parts, job),
-            Chore::Seal(job) => seal_job(parts, job),
-        };
-        if !goes_on {
+        if !parts.run(chore) {
             return false;
         }
         if Instant::now() >= until {
@@ -136,10 +99,21 @@ fn do_chores(parts: &DiskParts, chores: &mut VecDeque<(u64, Chore)>, oldest: Opt
     true
 }
 
+/// The size of the value that a job adds to a commit.
+fn value_bytes(job: &Job) -> usize {
+    match job {
+        // The new state of a data type is about as large as the states that the coordinator has read.
+        Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
+        Job::Write(job) => job.version.value_bytes(),
+        Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
+        _ => 0,
+    }
+}
+
 /// What is there already, and written again with a job. Where versions stay beside each other, or are merged, that may
 /// be much more than what comes.
-fn rewritten_bytes(parts: &DiskParts, work: &Work) -> usize {
-    let Work::Write(WriteJob { key, policy, .. }) = work else { return 0 };
+fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
+    let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {
         return 0;
     }
@@ -149,45 +123,34 @@ fn rewritten_bytes(parts: &DiskParts, work: &Work) -> usize {
 
 /// Commits a group of writes and says what came of it. False when the node stops, or when there is nothing to go on
 /// with.
-fn commit(parts: &DiskParts, meter: &Meter<'_>, turns: &mut Turns, group: &[WriteJob]) -> bool {
+fn commit(parts: &DiskParts, meter: &Meter<'_>, turns: &mut Turns, group: Vec<WriteJob>) -> bool {
     if group.is_empty() {
         return true;
     }
     let ports = Ports { resolve: meter, types: meter, ..parts.ports() };
     let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
-    let (outcomes, figures, trials) = replica::absorb_shadowed(ports, group, &shadows);
+    let (outcomes, figures, trials) = replica::absorb_shadowed(ports, &group, &shadows);
     let code: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
     turns.committed(Instant::now(), &code, &meter.take());
     parts.metrics.commit(group.len() as u64);
-    if let Some(siblings_kept) = news(&UNSETTLED, figures.unsettled) {
+    if let Some(siblings_kept) = total_if_doubled(&UNSETTLED, figures.unsettled) {
         tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
     }
-    let damaged = |outcome: &WriteOutcome| *outcome == WriteOutcome::Refused(Refused::DamagedRecord);
-    if !scrub::met(parts, group.iter().zip(&outcomes).filter(|(_, o)| damaged(o)).map(|(job, _)| &job.key)) {
-        return false;
-    }
-    let failed = outcomes.contains(&WriteOutcome::Refused(Refused::Store));
-    let told = tell(parts, Event::Written(group.iter().map(|job| job.job).zip(outcomes).collect()), failed);
+    let done = |(job, outcome)| Job::Write(job).done(Outcome::Written(outcome));
+    let goes_on = parts.report(group.into_iter().zip(outcomes).map(done).collect());
     parts.shadows.offer(trials);
-    told
+    goes_on
 }
 
-/// The same for work on the hints. What the store can't do is the logic's business, unless it can't go on.
-fn settle_hints(parts: &DiskParts, jobs: &[HintJob]) -> bool {
-    if jobs.is_empty() {
+/// Commits a group of hint jobs and reports their end. Returns false if the writer must stop.
+fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
+    if group.is_empty() {
         return true;
     }
-    let outcomes = hint::work(&*parts.store, jobs);
-    let failed = outcomes.contains(&HintOutcome::Refused(Refused::Store));
-    tell(parts, Event::Hinted(jobs.iter().map(|job| job.job).zip(outcomes).collect()), failed)
-}
-
-/// The same for seals.
-fn seal_job(parts: &DiskParts, SealJob { job, work }: SealJob) -> bool {
-    let outcome = purge::work(parts.ports(), &work);
-    let failed = outcome == SealOutcome::Failed;
-    tell(parts, Event::Sealed(job, outcome), failed)
+    let outcomes = hint::work(&*parts.store, &group);
+    let done = |(job, outcome)| Job::Hint(job).done(Outcome::Hinted(outcome));
+    parts.report(group.into_iter().zip(outcomes).map(done).collect())
 }
 
 /// The plugins of keyspaces, and how long each of them has taken.

@@ -18,10 +18,12 @@ use crate::handle::Handle;
 use crate::metrics::Surface;
 use crate::security::{Action, Caller};
 use futures_util::stream::{self, BoxStream, StreamExt};
-use keyspaces::{keyspace_response, named, new_keyspace};
+use keyspaces::keyspace_response;
+use keyspaces::named;
+use keyspaces::new_keyspace;
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, State, Tables};
-use mks_logic::event::HintCount;
 use mks_logic::id::{KeyspaceId, NodeId, PartitionId};
+use mks_logic::job::HintCount;
 use mks_logic::node::SyncFigures;
 use mks_logic::ring::{RING_WIDTH_MAX, Ring};
 use mks_proto::v1::admin_server::Admin;
@@ -34,7 +36,11 @@ use mks_proto::v1::{
     RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
     ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
 };
-use rights::{administers, hide_samples, name_of, signed, visible_status};
+use rights::administers;
+use rights::hide_samples;
+use rights::name_of;
+use rights::signed;
+use rights::visible_status;
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};

@@ -4,8 +4,9 @@
 //! that answers it.
 
 use super::{Parent, Span, Tracer};
-use mks_logic::event::{Effect, Input, JobId, Ticket};
+use mks_logic::event::{Effect, Input, Ticket};
 use mks_logic::id::NodeId;
+use mks_logic::job::{Job, JobId};
 use mks_logic::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use opentelemetry::trace::SpanKind;
 use std::collections::BTreeMap;
@@ -59,8 +60,9 @@ impl Steps {
                 let name = || format!("serve {}", verb(message).unwrap_or_default());
                 self.start(Work::Received(message.tag(), *from), parent, SpanKind::Server, name)
             }
-            Input::Written { job, outcome } => self.end(Work::Job(*job), write_failure(outcome)),
-            Input::Found { job, .. } | Input::Listed { job, .. } => self.end(Work::Job(*job), None),
+            Input::Done(done) => {
+                self.end(Work::Job(done.job), done.outcome.refusal().map(|refused| refused.to_string()))
+            }
             _ => None,
         };
     }
@@ -83,9 +85,8 @@ impl Steps {
                 self.end(Work::Request(*ticket), reply.as_ref().err().map(ToString::to_string));
                 return None;
             }
-            Effect::Write(write) => (write.job, "commit"),
-            Effect::Read(read) => (read.job, "read store"),
-            Effect::List(list) => (list.job, "read store"),
+            Effect::Disk(job @ Job::Write(_)) => (job.id(), "commit"),
+            Effect::Disk(job @ (Job::Read(_) | Job::List(_))) => (job.id(), "read store"),
             _ => return None,
         };
         self.start(Work::Job(job), self.cause.clone(), SpanKind::Internal, || name.to_owned());
@@ -136,13 +137,9 @@ const fn verb(message: &Message) -> Option<&'static str> {
 
 fn failure(answer: &Message) -> Option<String> {
     match answer {
-        Message::Written { outcome, .. } => write_failure(outcome),
-        Message::Found { outcome: ReadOutcome::Refused(refused), .. } => Some(refused.to_string()),
+        Message::Written { outcome: WriteOutcome::Refused(refused), .. }
+        | Message::Found { outcome: ReadOutcome::Refused(refused), .. } => Some(refused.to_string()),
         Message::Forwarded { reply: Err(error), .. } => Some(error.to_string()),
         _ => None,
     }
-}
-
-fn write_failure(outcome: &WriteOutcome) -> Option<String> {
-    if let WriteOutcome::Refused(refused) = outcome { Some(refused.to_string()) } else { None }
 }

@@ -8,7 +8,6 @@ use mks::peer::convert::from_wire;
 use mks::peer::forward::{decode_request, encode_request};
 use mks_logic::cluster::{State, TableDigest};
 use mks_logic::event::{Effect, Input, Ticket};
-use mks_logic::hint;
 use mks_logic::id::NodeId;
 use mks_logic::limits::Limits;
 use mks_logic::member::GossipSettings;
@@ -16,9 +15,7 @@ use mks_logic::message::{Message, Tag};
 use mks_logic::mint::Mints;
 use mks_logic::node::{Node, NodeOptions};
 use mks_logic::operation::Operation;
-use mks_logic::purge;
-use mks_logic::replica::{self, Ports};
-use mks_logic::sync;
+use mks_logic::replica::Ports;
 use mks_logic::time::Now;
 use mks_proto::v1::Frame;
 use mks_tests_sim::disk::Disk;
@@ -59,6 +56,7 @@ impl Play {
             repairs_max: 8,
             sync_period_ms: 500,
             sync_quiet_ms: 50,
+            sync_message_bytes_max: 4 << 10,
             ..Limits::default()
         };
         // The opening that the roster knows: this process is admitted.
@@ -120,18 +118,7 @@ impl Play {
                 self.asked.extend(question(&message));
                 None
             }
-            Effect::Write(job) => {
-                let (outcomes, _) = replica::absorb(ports, std::slice::from_ref(&job));
-                outcomes.into_iter().next().map(|outcome| Input::Written { job: job.job, outcome })
-            }
-            Effect::Read(job) => Some(Input::Found { job: job.job, outcome: replica::find(ports, &job.key, job.want) }),
-            Effect::Hint(job) => {
-                let outcomes = hint::work(&self.disk, std::slice::from_ref(&job));
-                outcomes.into_iter().next().map(|outcome| Input::Hinted { job: job.job, outcome })
-            }
-            Effect::Seal(job) => Some(Input::Sealed { job: job.job, outcome: purge::work(ports, &job.work) }),
-            Effect::Ask(job) => Some(Input::Told { job: job.job, told: job.ask(&Rules::Work, &Rules::Work) }),
-            Effect::Compare { job, work } => Some(Input::Compared { job, found: sync::found(ports, &work, 4 << 10) }),
+            Effect::Disk(job) => Some(Input::Done(job.run(ports))),
             _ => None,
         }
     }

@@ -3,8 +3,8 @@
 use super::{past, version};
 use bytes::Bytes;
 use mks_logic::digest::{Age, Delta, DigestTable, Range};
-use mks_logic::event::{Hint, HintId};
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::job::{Hint, HintId};
 use mks_logic::port::{Change, Durability, Read, Store, Table};
 use mks_logic::time::Hlc;
 use mks_tests_sim::disk::Disk;

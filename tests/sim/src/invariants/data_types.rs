@@ -10,8 +10,9 @@
 use super::{Invariant, Verdict};
 use crate::history::{Act, At, Event};
 use crate::site::Site;
-use mks_logic::event::{Deed, Effect};
+use mks_logic::event::Effect;
 use mks_logic::id::NodeId;
+use mks_logic::job::{Deed, Job};
 use mks_logic::port::ResolverHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +26,8 @@ impl Invariant for DataTypes {
 
     fn stepped(&mut self, _: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
         let nobody = |effect: &&Effect| match effect {
-            Effect::Ask(job) => job.code == ResolverHash::NOBODY,
-            Effect::Write(job) => {
+            Effect::Disk(Job::Ask(job)) => job.code == ResolverHash::NOBODY,
+            Effect::Disk(Job::Write(job)) => {
                 let runs = job.apply.as_ref().is_some_and(|apply| apply.deed != Deed::Recall);
                 runs && job.policy.resolver == ResolverHash::NOBODY
             }

@@ -5,8 +5,8 @@ use crate::fault::Fault;
 use crate::machine::Machine;
 use crate::site::{Phase, Site};
 use mks_logic::digest::Digests as _;
-use mks_logic::event::{Hint, HintId};
 use mks_logic::id::{Key, KeyspaceId};
+use mks_logic::job::{Hint, HintId};
 use mks_logic::port::{Read as _, Table};
 use std::ops::ControlFlow;
 

@@ -6,6 +6,7 @@ use crate::site::Site;
 use mks_logic::cluster::State;
 use mks_logic::event::Effect;
 use mks_logic::id::{Dot, Epoch, Key, NodeId};
+use mks_logic::job::Job;
 use mks_logic::time::Hlc;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,7 @@ impl Invariant for Epochs {
                 self.stamped.entry(attempt.clone()).or_insert(version.epoch);
             }
             let stamped = self.stamped.get(&attempt).copied().unwrap_or(version.epoch);
-            if matches!(effect, Effect::Write(_)) && fresh && stamped.0 + 1 < epoch.0 {
+            if matches!(effect, Effect::Disk(Job::Write(_))) && fresh && stamped.0 + 1 < epoch.0 {
                 return Err(format!("{node} in {epoch} takes {:?} of {stamped}", version.dot));
             }
         }

@@ -37,8 +37,9 @@ use crate::sessions::SessionRead;
 use crate::site::Site;
 use mks_logic::answer::Reply;
 use mks_logic::context::Context;
-use mks_logic::event::{Effect, Input, WriteJob};
+use mks_logic::event::{Effect, Input};
 use mks_logic::id::{Key, NodeId};
+use mks_logic::job::{Job, WriteJob};
 use mks_logic::message::Message;
 use mks_logic::record::Record;
 use mks_logic::time::Hlc;
@@ -169,7 +170,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
 pub(crate) fn carried(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
-        Effect::Write(job) => Some((&job.key, &job.version, job.fresh)),
+        Effect::Disk(Job::Write(job)) => Some((&job.key, &job.version, job.fresh)),
         _ => None,
     }
 }

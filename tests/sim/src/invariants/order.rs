@@ -10,8 +10,9 @@ use crate::clients::{number, parts};
 use crate::fault::Fault;
 use crate::history::Act;
 use crate::site::Site;
-use mks_logic::event::{Effect, Input, JobId};
+use mks_logic::event::{Effect, Input};
 use mks_logic::id::{Epoch, Key, NodeId};
+use mks_logic::job::{Done, Job, JobId, Outcome};
 use mks_logic::message::{Message, Tag, WriteOutcome};
 use mks_logic::time::Hlc;
 use mks_logic::version::Version;
@@ -96,7 +97,9 @@ impl Invariant for Order {
                 Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Held }, .. } => {
                     self.holds(node, Question::Peer(*tag), *from);
                 }
-                Input::Written { job, outcome: WriteOutcome::Held } => self.holds(node, Question::Disk(*job), node),
+                Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Held), .. }) => {
+                    self.holds(node, Question::Disk(*job), node)
+                }
                 _ => {}
             }
         }
@@ -109,7 +112,7 @@ impl Invariant for Order {
                 Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, .. } => {
                     self.asks(site, node, Question::Peer(*tag), (key, version))?;
                 }
-                Effect::Write(job) if job.fresh && job.version.dot.node == node => {
+                Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
                     self.asks(site, node, Question::Disk(job.job), (&job.key, &job.version))?;
                 }
                 _ => {}

@@ -6,8 +6,9 @@ use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
 use mks_logic::answer::Answer;
-use mks_logic::event::{Effect, MoveJob, MoveWork, WriteJob};
+use mks_logic::event::Effect;
 use mks_logic::id::NodeId;
+use mks_logic::job::{Job, MoveJob, MoveWork, WriteJob};
 use mks_logic::time::Hlc;
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ impl Invariant for Stamps {
     fn stepped(&mut self, _site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
             // What is not owned any more may go.
-            if let Effect::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. }) = effect {
+            if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
                 self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
             }
         }

@@ -3,9 +3,10 @@
 use super::Node;
 use crate::cluster::TableDigest;
 use crate::digest::{Age, root};
-use crate::event::{Effect, MoveJob, MoveOutcome, MoveWork};
+use crate::event::Effect;
 use crate::exchange::{Found, SyncAnswer, SyncAsk, SyncRefused, Work};
 use crate::id::{Epoch, Key, NodeId};
+use crate::job::{Job, MoveJob, MoveOutcome, MoveWork};
 use crate::message::{Message, Tag, WriteOutcome};
 use crate::node::{JobFor, Step};
 use crate::port::Resolve;
@@ -146,7 +147,7 @@ impl Node {
             // The asker may remove what we hold as well, or count on it: a power cut must not take it from here.
             self.anti_entropy.served.insert(own, Served { answer: Some(answer), ..served });
             let job = self.job(JobFor::Sync(own));
-            step.out.push(Effect::Move(MoveJob { job, work: MoveWork::Flush }));
+            step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));
         } else {
             self.send(step, peer, Message::Synced { tag, answer });
         }

@@ -2,8 +2,8 @@
 
 use super::{For, Moves, Out, Survey, Way};
 use crate::cluster::Standing;
-use crate::event::{MoveOutcome, MoveWork, Narrow};
 use crate::id::{NodeId, PartitionId};
+use crate::job::{MoveOutcome, MoveWork, Narrow};
 use crate::moves::Phase;
 use crate::node::{Node, Step};
 use crate::port::FreeSpace;

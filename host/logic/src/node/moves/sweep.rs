@@ -1,8 +1,8 @@
 //! What this node holds of dropped keyspaces: it removes that in the background, a part at a time.
 
 use super::For;
-use crate::event::{MoveOutcome, MoveWork};
 use crate::id::KeyspaceId;
+use crate::job::{MoveOutcome, MoveWork};
 use crate::node::{Node, Step};
 use crate::time::MonoUs;
 use bytes::Bytes;

@@ -4,8 +4,9 @@ use super::*;
 use crate::answer::Answer;
 use crate::cluster::{Copies, Keyspace, Standing, Wish};
 use crate::context::Context;
-use crate::event::{Input, Ticket, WriteJob};
+use crate::event::{Input, Ticket};
 use crate::id::Key;
+use crate::job::{Outcome, WriteJob};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::node::town::Town;
@@ -112,7 +113,7 @@ fn a_disk_drops_one_partition_after_the_other_in_the_order_of_keys() {
         }
         for (node, partition, done) in drops {
             order.entry(node).or_default().push(partition);
-            town.feed(node, done);
+            town.feed(node, Input::Done(done));
         }
     }
     assert_eq!(order.len(), 3);
@@ -212,15 +213,11 @@ fn narrowing() -> (Town, Vec<Key>) {
 
 /// What nodes drop is done; of node 4 there is another part, unless it may drop `all`.
 fn drops(town: &mut Town, all: bool) {
-    for (node, partition, done) in core::mem::take(town.drops.as_mut().unwrap()) {
-        let done = match done {
-            Input::Moved { job, .. } if node == NodeId(4) && !all => {
-                let outcome = MoveOutcome::Dropped { records: 1, next: Some(partition.engine_keys().0) };
-                Input::Moved { job, outcome }
-            }
-            done => done,
-        };
-        town.feed(node, done);
+    for (node, partition, mut done) in core::mem::take(town.drops.as_mut().unwrap()) {
+        if node == NodeId(4) && !all {
+            done.outcome = Outcome::Moved(MoveOutcome::Dropped { records: 1, next: Some(partition.engine_keys().0) });
+        }
+        town.feed(node, Input::Done(done));
     }
 }
 

@@ -2,8 +2,9 @@
 
 use super::fetch::FetchAnswer;
 use super::{Action, DiskFault, ScrubFigures, Scrubber};
-use crate::event::{Effect, JobId, ScrubOutcome};
+use crate::event::Effect;
 use crate::id::{Key, NodeId, PartitionId};
+use crate::job::{Job, JobId, ScrubOutcome};
 use crate::message::{Message, ReadOutcome, Tag, Want};
 use crate::node::context::NodeContext;
 use crate::node::{JobFor, Node, Step};
@@ -47,8 +48,8 @@ impl Node {
     fn scrub_act(&mut self, step: &mut Step<'_>, action: Action) {
         match action {
             Action::Disk(job) => {
-                self.add_job(job.job, JobFor::Scrub);
-                step.out.push(Effect::Scrub(job));
+                self.jobs.insert(job.job, JobFor::Scrub);
+                step.out.push(Effect::Disk(Job::Scrub(job)));
             }
             Action::Fetch { tag, owners, key } => {
                 for owner in owners {

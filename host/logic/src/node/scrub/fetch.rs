@@ -1,8 +1,8 @@
 //! Asks the other owners what they hold of a damaged record, and replaces the record by that.
 
 use super::{Action, Scrubber};
-use crate::event::ScrubWork;
 use crate::id::{Key, NodeId};
+use crate::job::ScrubWork;
 use crate::message::{ReadOutcome, Refused, Tag};
 use crate::node::context::NodeContext;
 use crate::port::Resolve;

@@ -2,8 +2,8 @@
 
 use super::fetch::FETCHES_MAX;
 use super::{Action, Pass, Scrubber};
-use crate::event::{ScrubJob, ScrubWork};
 use crate::id::{PartitionId, Place};
+use crate::job::{ScrubJob, ScrubWork};
 use crate::limits::Limits;
 use crate::message::Tag;
 use crate::node::agenda::{self, Due};

@@ -3,7 +3,8 @@
 use super::*;
 use crate::answer::{Answer, Reply};
 use crate::cluster::Standing;
-use crate::event::{Input, Ticket, WriteJob};
+use crate::event::{Input, Ticket};
+use crate::job::WriteJob;
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::node::town::Town;

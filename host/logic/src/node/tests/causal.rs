@@ -4,12 +4,13 @@ use super::solo::{Solo, own_write, reply, sends, tag};
 use crate::answer::{Answer, Reply};
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Effect, HintJob, HintWork, Input};
+use crate::event::Effect;
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::job::{HintJob, HintWork, Job, Outcome};
 use crate::message::{Message, Refused, WriteOutcome};
 use crate::operation::{Item, Operation};
 use crate::request::Request;
-use crate::testing::{CARTS, formed, key, owners, stranger};
+use crate::testing::{CARTS, done, formed, key, owners, stranger};
 use crate::time::Hlc;
 use bytes::Bytes;
 
@@ -36,12 +37,12 @@ fn solo() -> Solo {
 
 fn minted(solo: &mut Solo, effects: &[Effect], counter: u64) -> Vec<Effect> {
     let job = own_write(effects).0;
-    solo.feed(Input::Written { job, outcome: WriteOutcome::Minted { counter } })
+    solo.feed(done(job, Outcome::Written(WriteOutcome::Minted { counter })))
 }
 
 fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Effect> {
     let job = own_write(effects).0;
-    solo.feed(Input::Written { job, outcome: WriteOutcome::Refused(refused) })
+    solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))))
 }
 
 /// Dots and pasts of writes that go to peers.
@@ -58,7 +59,7 @@ fn nobody_hears_of_a_write_before_our_own_disk_has_named_it() {
     let mut solo = solo();
     let out = solo.ask(Request { context: Some(seen()), ..put("v") });
     assert!(sends(&out).is_empty(), "{out:?}");
-    assert!(matches!(&out[0], Effect::Write(job) if job.mint.is_some() && job.past == seen()));
+    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.mint.is_some() && job.past == seen()));
     let out = minted(&mut solo, &out, 40);
     assert_eq!(writes(&out), [(N2, 40, seen()), (N3, 40, seen())]);
     let out = solo.written(N3, tag(&out), WriteOutcome::Held);
@@ -137,7 +138,7 @@ fn a_stamp_that_our_own_disk_finds_too_old_is_none_that_anybody_saw() {
     let out = solo.ask(put("v"));
     let job = own_write(&out).0;
     let latest = super::solo::stamp(70);
-    let out = solo.feed(Input::Written { job, outcome: WriteOutcome::StaleStamp { latest } });
+    let out = solo.feed(done(job, Outcome::Written(WriteOutcome::StaleStamp { latest })));
     let (_, again) = own_write(&out);
     assert!(sends(&out).is_empty() && again.dot.counter == 0 && again.written > latest);
 }
@@ -166,7 +167,7 @@ fn a_disk_that_names_it_after_the_deadline_owes_it_to_the_others() {
     assert_eq!(solo.refusal(asked.clone()), Err(OpError::UnderWay));
     let out = minted(&mut solo, &sent, 40);
     let kept = |effect: &Effect| {
-        let Effect::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) = effect else { return false };
+        let Effect::Disk(Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. })) = effect else { return false };
         hint.id.dot.counter == 40
     };
     assert_eq!(out.iter().filter(|effect| kept(effect)).count(), 2, "{out:?}");
@@ -207,7 +208,7 @@ fn each_item_of_a_batch_has_its_own_context() {
     let items = vec![item("a", Some(seen())), item("b", None)];
     let out = solo.ask(Request::new(Operation::Batch { items }));
     let job = |effect: &Effect| match effect {
-        Effect::Write(job) => Some((job.past.clone(), job.mint)),
+        Effect::Disk(Job::Write(job)) => Some((job.past.clone(), job.mint)),
         _ => None,
     };
     let jobs: Vec<_> = out.iter().filter_map(job).collect();

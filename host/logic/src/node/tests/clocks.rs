@@ -4,6 +4,7 @@ use super::solo::{Solo, own_write, reply, sends, stamp, tag, write_of};
 use crate::error::OpError;
 use crate::event::{Effect, Input};
 use crate::id::{Epoch, NodeId};
+use crate::job::Job;
 use crate::message::{Message, Refused, WriteOutcome};
 use crate::operation::Operation;
 use crate::request::Request;
@@ -38,7 +39,7 @@ fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome
         *table = solo.node.state.table_digest();
     }
     match &solo.feed(Input::Peer { from: N2, clock, message })[..] {
-        [Effect::Write(_)] => None,
+        [Effect::Disk(Job::Write(_))] => None,
         [Effect::Send { message: Message::Written { outcome, .. }, .. }] => Some(outcome.clone()),
         other => panic!("{other:?}"),
     }

@@ -6,12 +6,13 @@ use crate::cluster::Standing;
 use crate::error::OpError;
 use crate::event::{Effect, Input};
 use crate::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use crate::job::{Job, Outcome};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::operation::{Item, Operation};
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{FIRST, Rules, formed, key, owners, stranger, version};
+use crate::testing::{FIRST, Rules, done, formed, key, owners, stranger, version};
 use crate::time::Hlc;
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
@@ -67,7 +68,7 @@ fn with_w_1_and_r_1_our_own_disk_is_enough() {
     let out = solo.ask(Request { quorum: Some(1), ..get() });
     assert_eq!(sends(&out), [], "nobody else is asked");
     let record = Record::of(version(1, 1, stamp(0), Some("v")));
-    let out = solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(record) });
+    let out = solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(record))));
     assert_eq!(values(reply(&out)), [Some(Bytes::from_static(b"v"))]);
 }
 
@@ -75,7 +76,7 @@ fn with_w_1_and_r_1_our_own_disk_is_enough() {
 fn a_missing_key_is_an_answer() {
     let mut solo = solo();
     let out = solo.ask(get());
-    solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(Record::default()) });
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     let out = solo.found(N3, tag(&out), ReadOutcome::Digest(Record::default().digest()));
     assert_eq!(values(reply(&out)), []);
 }
@@ -343,7 +344,7 @@ fn owners_that_differ_are_asked_for_their_records_and_merged() {
     let (old, new) = (version(2, 1, stamp(1), Some("old")), version(3, 1, stamp(2), Some("new")));
     let out = solo.ask(get());
     let [(peer, Message::Read { want: Want::Digest, .. })] = sends(&out)[..] else { panic!("{out:?}") };
-    solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(Record::of(old)) });
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::of(old)))));
     let fetch = solo.found(peer, tag(&out), ReadOutcome::Digest(Record::of(new.clone()).digest()));
     let [(to, Message::Read { want: Want::Record, tag, .. })] = &sends(&fetch)[..] else { panic!("{fetch:?}") };
     assert_eq!(*to, peer);
@@ -358,7 +359,7 @@ fn a_failing_resolver_shows_all_siblings_until_it_works_again() {
     let ask = |solo: &mut Solo| {
         let (old, new) = (version(2, 1, stamp(1), Some("old")), version(3, 1, stamp(2), Some("new")));
         let out = solo.ask(get());
-        solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(Record::of(old)) });
+        solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::of(old)))));
         values(reply(&solo.found(N3, tag(&out), ReadOutcome::Record(Record::of(new)))))
     };
     for broken in [Rules::Fail, Rules::Nonsense, Rules::Short] {
@@ -378,7 +379,7 @@ fn a_read_survives_a_disk_that_fails_here() {
     let digest = Record::default().digest();
     assert_eq!(solo.found(peer, question, ReadOutcome::Digest(digest)), []);
     let failed = ReadOutcome::Refused(Refused::Store);
-    let fetch = sends(&solo.feed(Input::Found { job: own_read(&out), outcome: failed }));
+    let fetch = sends(&solo.feed(done(own_read(&out), Outcome::Found(failed))));
     let [(first, Message::Read { want: Want::Record, .. }), (other, Message::Read { want: Want::Digest, .. })] =
         fetch[..]
     else {
@@ -403,16 +404,16 @@ fn a_batch_is_answered_in_order_whatever_each_item_met() {
     let items = vec![item("good", Some("v")), item("full", Some("v")), item("slow", None)];
     let out = solo.ask(Request { deadline_ms: Some(100), ..Request::new(Operation::Batch { items }) });
     let jobs: Vec<_> =
-        out.iter().filter_map(|e| if let Effect::Write(job) = e { Some(job.job) } else { None }).collect();
+        out.iter().filter_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job.job) } else { None }).collect();
     let to_n2 = sends(&out).into_iter().filter(|(to, _)| *to == N2);
     let tags: Vec<_> =
         to_n2.filter_map(|(_, m)| if let Message::Write { tag, .. } = m { Some(tag) } else { None }).collect();
-    solo.feed(Input::Written { job: jobs[2], outcome: WriteOutcome::Held });
+    solo.feed(done(jobs[2], Outcome::Written(WriteOutcome::Held)));
     for peer in [N2, N3] {
         solo.written(peer, tags[1], WriteOutcome::Refused(Refused::DiskFull));
     }
     solo.written(N2, tags[0], WriteOutcome::Held);
-    assert_eq!(reply(&solo.feed(Input::Written { job: jobs[0], outcome: WriteOutcome::Held })), None);
+    assert_eq!(reply(&solo.feed(done(jobs[0], Outcome::Written(WriteOutcome::Held)))), None);
     let Some(Ok(Answer::Batch { replies })) = reply(&solo.after(100)) else { panic!("no reply at the deadline") };
     assert!(matches!(replies[0], Ok(Answer::Written { acks: 2, .. })));
     assert!(matches!(&replies[1], Err(OpError::QuorumLost { acks: 0, refused, .. }) if refused == "its disk is full"));
@@ -502,8 +503,8 @@ fn values_that_reads_hold_while_they_wait_are_bounded_as_well() {
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some("123456789012"))));
     let [first, second] = [solo.ask(get()), solo.ask(get())].map(|out| own_read(&out));
-    assert_eq!(reply(&solo.feed(Input::Found { job: first, outcome: large() })), None, "one alone may be larger");
-    let out = solo.feed(Input::Found { job: second, outcome: large() });
+    assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "one alone may be larger");
+    let out = solo.feed(done(second, Outcome::Found(large())));
     assert_eq!(reply(&out), Some(Err(OpError::Busy { operations: 2 })));
     solo.after(10_000);
     assert!(solo.is_idle());

@@ -4,14 +4,15 @@ use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::answer::Answer;
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Deed, Effect, Input, Question, Told, WriteJob};
+use crate::event::{Effect, Input};
 use crate::id::{Incarnation, Key, NodeId};
+use crate::job::{Deed, Job, Outcome, Question, Told, WriteJob};
 use crate::message::{Message, ReadOutcome, Refused, WriteOutcome};
 use crate::operation::Operation;
 use crate::port::TypeError;
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{TALLIES, formed, key, stranger, version};
+use crate::testing::{TALLIES, done, formed, key, stranger, version};
 use crate::time::Hlc;
 use bytes::Bytes;
 
@@ -40,8 +41,9 @@ fn theirs() -> Record {
 
 /// Answers the read that comes first: our own disk holds nothing, another owner something.
 fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
-    let job = effects.iter().find_map(|e| if let Effect::Read(job) = e { Some(job.job) } else { None }).unwrap();
-    solo.feed(Input::Found { job, outcome: ReadOutcome::Record(Record::default()) });
+    let job =
+        effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let (to, message) = sends(effects).remove(0);
     let Message::Read { tag, .. } = message else { panic!("{message:?}") };
     solo.found(to, tag, ReadOutcome::Record(theirs()))
@@ -64,13 +66,15 @@ fn an_operation_starts_from_what_a_quorum_holds_and_its_result_goes_to_the_other
     let mut solo = solo();
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
-    let Some(Effect::Write(job)) = out.iter().find(|e| matches!(e, Effect::Write(_))) else { panic!("{out:?}") };
+    let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
+        panic!("{out:?}")
+    };
     assert_eq!(
         (job.past.clone(), job.apply.as_ref().unwrap().seen.clone()),
         (theirs().context(), theirs().into_versions())
     );
     assert!(writes(&out).is_empty(), "nobody hears of it before our own disk has done it");
-    let out = solo.feed(Input::Written { job: job.job, outcome: applied(40) });
+    let out = solo.feed(done(job.job, Outcome::Written(applied(40))));
     let mut told = writes(&out);
     told.sort_by_key(|(to, ..)| *to);
     let state = Bytes::from("2/2/7 x\n1/1/40 a");
@@ -89,13 +93,12 @@ fn what_the_type_refuses_is_told_and_may_be_tried_again() {
         let out = solo.ask(apply("a"));
         let out = read(&mut solo, &out);
         let job = own_write(&out).0;
-        let out = solo.feed(Input::Written { job, outcome: WriteOutcome::NotApplied(error.clone()) });
+        let out = solo.feed(done(job, Outcome::Written(WriteOutcome::NotApplied(error.clone()))));
         assert_eq!(reply(&out), Some(Err(OpError::Type { error })));
     }
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
-    let done =
-        |e: &Effect| matches!(e, Effect::Write(job) if matches!(job.apply.as_ref().unwrap().deed, Deed::Operate(_)));
+    let done = |e: &Effect| matches!(e, Effect::Disk(Job::Write(job)) if matches!(job.apply.as_ref().unwrap().deed, Deed::Operate(_)));
     assert!(out.iter().any(done), "nothing was done before: {out:?}");
 }
 
@@ -105,29 +108,30 @@ fn an_operation_whose_outcome_is_unknown_is_not_done_again() {
     let out = solo.ask(Request { deadline_ms: Some(100), ..apply("a") });
     let out = read(&mut solo, &out);
     let job = own_write(&out).0;
-    solo.feed(Input::Written { job, outcome: applied(40) });
+    solo.feed(done(job, Outcome::Written(applied(40))));
     let out = solo.after(200);
     assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "{out:?}");
     for refused in [Refused::Busy, Refused::DamagedRecord] {
         let out = solo.ask(apply("a"));
         let out = read(&mut solo, &out);
-        let deed =
-            |e: &Effect| if let Effect::Write(job) = e { job.apply.as_ref().map(|a| a.deed.clone()) } else { None };
+        let deed = |e: &Effect| {
+            if let Effect::Disk(Job::Write(job)) = e { job.apply.as_ref().map(|a| a.deed.clone()) } else { None }
+        };
         let Some(Deed::Again(dot)) = out.iter().find_map(deed) else { panic!("{out:?}") };
         assert_eq!(dot.counter, 40);
         // Somebody else must not be asked: it was done.
         let job = own_write(&out).0;
-        let out = solo.feed(Input::Written { job, outcome: WriteOutcome::Refused(refused) });
+        let out = solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))));
         assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
     }
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
     let outcome = WriteOutcome::NotApplied(TypeError::Failed("trap".into()));
-    let out = solo.feed(Input::Written { job: own_write(&out).0, outcome });
+    let out = solo.feed(done(own_write(&out).0, Outcome::Written(outcome)));
     assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
     // Nor does anybody hear that nothing was done where it is this node that can't.
     let out = solo.ask(apply("a"));
-    solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(Record::default()) });
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     let clock = Hlc::from_ms(solo.now.wall_ms + 900).into();
     for from in [N2, N3] {
         solo.feed(Input::Clock { from, clock });
@@ -173,7 +177,7 @@ fn another_opening_does_not_serve_what_was_handed_to_the_one_before() {
     let out = solo.hear(N2, handed(9));
     let answers = sends(&out);
     assert!(matches!(&answers[..], [(N2, Message::Forwarded { reply: Err(OpError::NotNamed { .. }), .. })]), "{out:?}");
-    assert!(solo.hear(N2, handed(1)).iter().any(|e| matches!(e, Effect::Read(_))));
+    assert!(solo.hear(N2, handed(1)).iter().any(|e| matches!(e, Effect::Disk(Job::Read(_)))));
 }
 
 #[test]
@@ -181,15 +185,19 @@ fn a_question_is_answered_by_the_type_from_all_that_a_quorum_holds() {
     let mut solo = solo();
     let out = solo.ask(view());
     let out = read(&mut solo, &out);
-    let Some(Effect::Ask(job)) = out.iter().find(|e| matches!(e, Effect::Ask(_))) else { panic!("{out:?}") };
+    let Some(Effect::Disk(Job::Ask(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Ask(_)))) else {
+        panic!("{out:?}")
+    };
     let (states, text) = (vec!["2/2/7 x".into()], Bytes::new());
     assert_eq!(job.question, Question::View { states, text });
-    let out = solo.feed(Input::Told { job: job.job, told: Told::View(Ok("1".into())) });
+    let out = solo.feed(done(job.job, Outcome::Told(Told::View(Ok("1".into())))));
     assert_eq!(reply(&out), Some(Ok(Answer::Viewed { answer: Some("1".into()) })));
     let out = solo.ask(view());
     let out = read(&mut solo, &out);
-    let Some(Effect::Ask(job)) = out.iter().find(|e| matches!(e, Effect::Ask(_))) else { panic!("{out:?}") };
-    let out = solo.feed(Input::Told { job: job.job, told: Told::View(Err(TypeError::NoRoom("no memory".into()))) });
+    let Some(Effect::Disk(Job::Ask(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Ask(_)))) else {
+        panic!("{out:?}")
+    };
+    let out = solo.feed(done(job.job, Outcome::Told(Told::View(Err(TypeError::NoRoom("no memory".into()))))));
     assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
     let out = solo.ask(Request { deadline_ms: Some(100), ..view() });
     read(&mut solo, &out);
@@ -213,7 +221,9 @@ fn a_data_type_in_quarantine_is_asked_nothing_and_what_is_stored_stays() {
         let out = read(&mut solo, &out);
         assert_eq!(reply(&out), Some(quarantined.clone()));
         // What was read mends this disk all the same.
-        let asks = |effect: &Effect| matches!(effect, Effect::Ask(_) | Effect::Write(WriteJob { apply: Some(_), .. }));
+        let asks = |effect: &Effect| {
+            matches!(effect, Effect::Disk(Job::Ask(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
+        };
         assert!(sends(&out).is_empty() && !out.iter().any(asks), "{out:?}");
     }
     assert_eq!([solo.refusal(apply("a")), solo.refusal(view())], [quarantined.clone(), quarantined]);
@@ -221,7 +231,7 @@ fn a_data_type_in_quarantine_is_asked_nothing_and_what_is_stored_stays() {
     solo.learn(&state);
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
-    assert!(out.iter().any(|effect| matches!(effect, Effect::Write(_))), "{out:?}");
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "{out:?}");
 }
 
 #[test]

@@ -1,16 +1,17 @@
 //! Claims about writes kept for owners that did not take them.
 
 use super::solo::{Solo, reply, sends, stamp, tag};
-use crate::event::{Effect, HintWork, Input};
+use crate::event::{Effect, Input};
 use crate::hint;
 use crate::id::{Epoch, NodeId};
+use crate::job::{HintWork, Job, Outcome};
 use crate::limits::Limits;
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::node::HintDropped;
 use crate::operation::Operation;
 use crate::port::{Change, Durability, Store, StoreError, Table};
 use crate::request::Request;
-use crate::testing::{Disk, PARTITION_BITS, formed, key};
+use crate::testing::{Disk, PARTITION_BITS, done, formed, key};
 use crate::version::Version;
 use bytes::Bytes;
 
@@ -38,12 +39,12 @@ impl Keeper {
     fn work(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut others = Vec::new();
         for effect in effects {
-            let Effect::Hint(job) = effect else {
+            let Effect::Disk(Job::Hint(job)) = effect else {
                 others.push(effect);
                 continue;
             };
             let outcome = hint::work(&self.disk, std::slice::from_ref(&job)).remove(0);
-            let out = self.solo.feed(Input::Hinted { job: job.job, outcome });
+            let out = self.solo.feed(done(job.job, Outcome::Hinted(outcome)));
             others.extend(self.work(out));
         }
         others
@@ -334,7 +335,7 @@ fn a_hint_that_can_never_be_paid_is_dropped() {
 fn hints_are_counted_once_and_before_anything_else() {
     let mut solo = Solo::new(1, Limits::default());
     let out = solo.learn(&formed(3, (3, 2, 2)));
-    assert!(matches!(&out[..], [Effect::Hint(job), ..] if job.work == HintWork::Count), "{out:?}");
+    assert!(matches!(&out[..], [Effect::Disk(Job::Hint(job)), ..] if job.work == HintWork::Count), "{out:?}");
     assert_eq!(solo.learn(&formed(3, (3, 2, 2))), []);
 }
 

@@ -2,8 +2,9 @@
 
 use crate::answer::{Answer, Reply};
 use crate::error::OpError;
-use crate::event::{Input, Ticket, WriteJob};
+use crate::event::{Input, Ticket};
 use crate::id::{Key, KeyspaceId, NodeId};
+use crate::job::WriteJob;
 use crate::limits::Limits;
 use crate::message::WriteOutcome;
 use crate::node::town::Town;

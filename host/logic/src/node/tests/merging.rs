@@ -4,15 +4,16 @@ use super::solo::{Solo, own_read, reply, sends};
 use crate::answer::Answer;
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{AskJob, Effect, Input, Question, Told};
+use crate::event::Effect;
 use crate::id::{Key, NodeId};
+use crate::job::{AskJob, Job, Outcome, Question, Told};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome};
 use crate::operation::Operation;
 use crate::port::{Merged, ResolveError};
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{UNIONS, WORDS, formed, key, version};
+use crate::testing::{UNIONS, WORDS, done, formed, key, version};
 use crate::time::Hlc;
 use crate::version::Version;
 
@@ -50,19 +51,19 @@ fn record(versions: impl IntoIterator<Item = Version>) -> Record {
 /// Reads: our own disk holds one record, another owner the other one.
 fn read(solo: &mut Solo, request: Request, ours: &Record, theirs: &Record) -> Vec<Effect> {
     let out = solo.ask(request);
-    solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(ours.clone()) });
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(ours.clone()))));
     let (to, message) = sends(&out).remove(0);
     let Message::Read { tag, .. } = message else { panic!("{message:?}") };
     solo.found(to, tag, ReadOutcome::Record(theirs.clone()))
 }
 
 fn asked(effects: &[Effect]) -> AskJob {
-    let ask = |effect: &Effect| if let Effect::Ask(job) = effect { Some(job.clone()) } else { None };
+    let ask = |effect: &Effect| if let Effect::Disk(Job::Ask(job)) = effect { Some(job.clone()) } else { None };
     effects.iter().find_map(ask).unwrap_or_else(|| panic!("{effects:?}"))
 }
 
 fn told(solo: &mut Solo, job: &AskJob, merged: Result<Merged, ResolveError>) -> (Vec<Version>, Context) {
-    found(&solo.feed(Input::Told { job: job.job, told: Told::Merge(merged) }))
+    found(&solo.feed(done(job.job, Outcome::Told(Told::Merge(merged)))))
 }
 
 fn found(effects: &[Effect]) -> (Vec<Version>, Context) {
@@ -141,7 +142,7 @@ fn a_resolver_that_fails_a_reader_leaves_it_all_siblings() {
     let out = read(&mut solo, Request { deadline_ms: Some(100), ..get() }, &ours, &theirs);
     let late = asked(&out);
     assert_eq!(found(&solo.after(200)).0, [milk(), eggs()], "it thinks too long");
-    assert_eq!(solo.feed(Input::Told { job: late.job, told: Told::Merge(Ok(Merged::Kept(vec![0]))) }), []);
+    assert_eq!(solo.feed(done(late.job, Outcome::Told(Told::Merge(Ok(Merged::Kept(vec![0])))))), []);
 }
 
 #[test]
@@ -153,12 +154,12 @@ fn where_owners_settle_by_value_a_reader_gets_what_they_would_make_of_their_diff
     let out = read(&mut solo, get(), &record([milk()]), &record([milk()]));
     assert_eq!(reply(&out), found(vec![milk()]), "they agree");
     let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
-    let out = solo.feed(Input::Told { job: job.job, told: Told::Merge(Ok(Merged::Value("eggs milk".into()))) });
+    let out = solo.feed(done(job.job, Outcome::Told(Told::Merge(Ok(Merged::Value("eggs milk".into()))))));
     let Some(Ok(Answer::Found { versions, context: None, .. })) = reply(&out) else { panic!("{out:?}") };
     assert_eq!((versions.len(), &versions[0].value, versions[0].written), (1, &Some("eggs milk".into()), Hlc(9)));
     let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
     let no_room = Err(ResolveError::NoRoom("no memory".into()));
-    let out = solo.feed(Input::Told { job: job.job, told: Told::Merge(no_room) });
+    let out = solo.feed(done(job.job, Outcome::Told(Told::Merge(no_room))));
     assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
     let put = Request::new(Operation::Put { key: words.clone(), value: "tea".into() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put });

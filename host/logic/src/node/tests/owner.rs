@@ -2,12 +2,13 @@
 
 use super::solo::{Solo, sends, stamp, write_of};
 use crate::cluster::{State, TableDigest};
-use crate::event::{Checked, Effect, Input, Looked, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::event::{Effect, Input};
 use crate::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::job::{Checked, Job, JobId, Looked, Outcome, ReadJob, ScrubJob, ScrubOutcome, ScrubWork};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::record::Record;
-use crate::testing::{PARTITION_BITS, formed, key, stranger, version};
+use crate::testing::{PARTITION_BITS, done, formed, key, stranger, version};
 use crate::version::Version;
 
 const N2: NodeId = NodeId(2);
@@ -35,7 +36,7 @@ fn refused(refused: Refused) -> WriteOutcome {
 
 /// The scrubber's job among the effects.
 fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
-    let job = |effect: &Effect| if let Effect::Scrub(job) = effect { Some(job.clone()) } else { None };
+    let job = |effect: &Effect| if let Effect::Disk(Job::Scrub(job)) = effect { Some(job.clone()) } else { None };
     effects.iter().find_map(job)
 }
 
@@ -43,10 +44,10 @@ fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
 fn a_write_is_answered_when_the_disk_has_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let out = solo.hear(N2, write_of(&key("k"), fresh(0), true));
-    let [Effect::Write(job)] = &out[..] else { panic!("{out:?}") };
-    let done = solo.feed(Input::Written { job: job.job, outcome: WriteOutcome::Held });
-    assert_eq!(outcome(&done), WriteOutcome::Held);
-    assert_eq!(solo.feed(Input::Written { job: job.job, outcome: WriteOutcome::Held }), [], "a job is done once");
+    let [Effect::Disk(Job::Write(job))] = &out[..] else { panic!("{out:?}") };
+    let out = solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
+    assert_eq!(outcome(&out), WriteOutcome::Held);
+    assert_eq!(solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held))), [], "a job is done once");
     assert_eq!(solo.node.load().jobs, 0);
 }
 
@@ -58,9 +59,9 @@ fn an_early_message_waits_for_its_epoch() {
     assert_eq!(solo.hear(N2, write_of(&key("k"), early, true)), []);
     assert_eq!(solo.hear(N2, read_of(&key("k"), Epoch(2))), []);
     state.epoch = Epoch(2);
-    assert!(matches!(solo.learn(&state)[..], [Effect::Read(_)]));
+    assert!(matches!(solo.learn(&state)[..], [Effect::Disk(Job::Read(_))]));
     state.epoch = Epoch(3);
-    assert!(matches!(solo.learn(&state)[..], [Effect::Write(_)]));
+    assert!(matches!(solo.learn(&state)[..], [Effect::Disk(Job::Write(_))]));
     assert!(solo.node.early.is_empty());
 }
 
@@ -82,10 +83,13 @@ fn a_fresh_write_may_be_one_epoch_old_and_not_two() {
     state.epoch = Epoch(5);
     let mut solo = Solo::member(1, &state);
     let of = |epoch| Version { epoch: Epoch(epoch), ..fresh(0) };
-    assert!(matches!(solo.hear(N2, write_of(&key("k"), of(4), true))[..], [Effect::Write(_)]));
+    assert!(matches!(solo.hear(N2, write_of(&key("k"), of(4), true))[..], [Effect::Disk(Job::Write(_))]));
     let stale = WriteOutcome::StaleEpoch { current: Epoch(5) };
     assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), of(3), true))), stale);
-    assert!(matches!(solo.hear(N2, write_of(&key("k"), of(3), false))[..], [Effect::Write(_)]), "a repair may be");
+    assert!(
+        matches!(solo.hear(N2, write_of(&key("k"), of(3), false))[..], [Effect::Disk(Job::Write(_))]),
+        "a repair may be"
+    );
 }
 
 #[test]
@@ -142,15 +146,15 @@ fn large_values_that_wait_are_bounded_by_their_bytes() {
     let write = |solo: &mut Solo, epoch| solo.hear(N2, write_of(&key("k"), large(epoch), true));
     let jobs: Vec<_> = (0..2).flat_map(|_| write(&mut solo, 1)).collect();
     assert_eq!(outcome(&write(&mut solo, 1)), refused(Refused::Busy), "they wait for the disk");
-    let Effect::Write(job) = &jobs[0] else { panic!("{jobs:?}") };
-    solo.feed(Input::Written { job: job.job, outcome: WriteOutcome::Held });
-    assert!(matches!(write(&mut solo, 1)[..], [Effect::Write(_)]));
+    let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
+    solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
+    assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
     // And those that wait for their epoch.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
     solo.learn(&state);
-    assert_eq!((solo.node.early_bytes, solo.node.large_bytes), (0, 20_000));
+    assert_eq!((solo.node.early_bytes, solo.node.jobs.large_bytes()), (0, 20_000));
 }
 
 #[test]
@@ -172,10 +176,12 @@ fn an_owner_to_be_does_not_make_a_damaged_record_an_absent_one() {
     let moves = |key: &Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all().len() == 2;
     let key = (0..).map(|i| key(&format!("key {i}"))).find(moves).unwrap();
     let mut solo = Solo::member(1, &state);
-    let check = scrub_job(&solo.feed(Input::Damaged { key: key.clone() })).expect("it is looked at");
+    let read = Job::Read(ReadJob { job: JobId(0), key: key.clone(), want: Want::Record });
+    let failed = read.done(Outcome::Found(ReadOutcome::Refused(Refused::DamagedRecord)));
+    let check = scrub_job(&solo.feed(Input::Done(failed))).expect("it is looked at");
     let damaged = vec![key.engine_key(PARTITION_BITS).into()];
     let outcome = ScrubOutcome::Checked(Checked { damaged, ..Checked::default() });
-    let out = solo.feed(Input::Scrubbed { job: check.job, outcome });
+    let out = solo.feed(done(check.job, Outcome::Scrubbed(outcome)));
     let (other, message) = sends(&out).remove(0);
     let Message::Read { tag, .. } = message else { panic!("{message:?}") };
     let out = solo.found(other, tag, ReadOutcome::Record(Record::default()));
@@ -192,9 +198,9 @@ fn a_requested_partition_is_read_from_its_start_when_the_one_before_it_leaves() 
     let first = scrub_job(&solo.feed(Input::Scrub { partition: Some(gone) })).expect("it is read");
     solo.feed(Input::Scrub { partition: Some(kept) });
     let read_up_to = |bucket| ScrubOutcome::Looked(Looked { next: Some(bucket), ..Looked::default() });
-    let second = scrub_job(&solo.feed(Input::Scrubbed { job: first.job, outcome: read_up_to(9) })).expect("the rest");
+    let second = scrub_job(&solo.feed(done(first.job, Outcome::Scrubbed(read_up_to(9))))).expect("the rest");
     assert_eq!(second.work, ScrubWork::Look { partition: gone, bucket: 9 });
     solo.learn(&one_owns);
-    let third = scrub_job(&solo.feed(Input::Scrubbed { job: second.job, outcome: read_up_to(12) }));
+    let third = scrub_job(&solo.feed(done(second.job, Outcome::Scrubbed(read_up_to(12)))));
     assert_eq!(third.expect("the next one").work, ScrubWork::Look { partition: kept, bucket: 0 });
 }

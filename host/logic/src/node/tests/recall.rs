@@ -4,14 +4,15 @@ use super::solo::{BIRTH_MS, Solo, own_write, reply, sends, tag};
 use crate::answer::Answer;
 use crate::cluster::{Addresses, Entry, Openings, State, Wish};
 use crate::error::OpError;
-use crate::event::{Deed, Effect, Input};
+use crate::event::Effect;
 use crate::id::{Key, NodeId};
+use crate::job::{Deed, Job, Outcome};
 use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::operation::Operation;
 use crate::receipt::{KEPT_MS, ReceiptId};
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{TALLIES, formed, key, version};
+use crate::testing::{TALLIES, done, formed, key, version};
 use crate::time::Hlc;
 
 const N2: NodeId = NodeId(2);
@@ -51,11 +52,14 @@ fn none() -> WriteOutcome {
 
 /// Answers the read that an operation begins with, and returns what is applied.
 fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<Deed> {
-    let job = effects.iter().find_map(|e| if let Effect::Read(job) = e { Some(job.job) } else { None }).unwrap();
-    let mut out = solo.feed(Input::Found { job, outcome: ReadOutcome::Record(held.clone()) });
+    let job =
+        effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    let mut out = solo.feed(done(job, Outcome::Found(ReadOutcome::Record(held.clone()))));
     let peer = sends(effects).into_iter().find(|(_, message)| matches!(message, Message::Read { .. })).unwrap().0;
     out.extend(solo.found(peer, tag(effects), ReadOutcome::Record(held.clone())));
-    out.iter().find_map(|e| if let Effect::Write(job) = e { job.apply.as_ref().map(|a| a.deed.clone()) } else { None })
+    out.iter().find_map(|e| {
+        if let Effect::Disk(Job::Write(job)) = e { job.apply.as_ref().map(|a| a.deed.clone()) } else { None }
+    })
 }
 
 #[test]
@@ -71,7 +75,7 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     let out = solo.ask(add(true));
     let (to, tag, _) = asked(&out);
     assert_eq!(to, [N2, N3]);
-    assert_eq!(solo.feed(Input::Written { job: own_write(&out).0, outcome: none() }), []);
+    assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
     assert_eq!(solo.written(N2, tag, none()), []);
     // One of them was busy, or its answer was lost.
     let again = solo.after(150);
@@ -88,18 +92,18 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::Recalled(Some((dot, theirs.clone()))));
     // The owners that are read next may not hold it.
-    let job = out.iter().find_map(|e| if let Effect::Read(job) = e { Some(job.job) } else { None }).unwrap();
-    solo.feed(Input::Found { job, outcome: ReadOutcome::Record(Record::default()) });
+    let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
     let out = solo.found(peer, tag(&out), ReadOutcome::Record(Record::default()));
-    let Some(Effect::Write(job)) = out.iter().find(|e| matches!(e, Effect::Write(_))) else { panic!("{out:?}") };
+    let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
+        panic!("{out:?}")
+    };
     let apply = job.apply.as_ref().unwrap();
     assert_eq!((&apply.deed, &apply.seen[..], job.past.covers(dot)), (&Deed::Again(dot), theirs.versions(), true));
     let (state, past) = ("3/1/40 a".into(), theirs.context());
-    let out = solo.feed(Input::Written {
-        job: job.job,
-        outcome: WriteOutcome::Applied { counter: 50, state, past, reply: None },
-    });
+    let out =
+        solo.feed(done(job.job, Outcome::Written(WriteOutcome::Applied { counter: 50, state, past, reply: None })));
     let out = solo.written(N2, tag(&out), WriteOutcome::Held);
     assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "{out:?}");
 }
@@ -108,7 +112,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
 fn while_an_owner_is_silent_nothing_is_applied_and_the_error_names_it() {
     let mut solo = solo();
     let out = solo.ask(Request { deadline_ms: Some(1_000), ..add(true) });
-    solo.feed(Input::Written { job: own_write(&out).0, outcome: none() });
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
     solo.written(N2, asked(&out).1, none());
     let out = solo.after(1_001);
     let error = OpError::EarlierAttempt { silent: vec![N3] };
@@ -124,7 +128,7 @@ fn a_first_attempt_ends_when_a_retry_elsewhere_takes_its_place() {
     let claim = Hlc::from_ms(solo.now.wall_ms);
     let out = solo.hear(N2, Message::Recall { tag: Tag(5), key: tally(), id: id(), claim });
     let job = own_write(&out).0;
-    let answer = solo.feed(Input::Written { job, outcome: none() });
+    let answer = solo.feed(done(job, Outcome::Written(none())));
     assert!(matches!(
         &sends(&answer)[..],
         [(N2, Message::Written { tag: Tag(5), outcome: WriteOutcome::Recalled(None) })]
@@ -142,7 +146,7 @@ fn the_latest_of_several_retries_is_the_one_that_may_be_applied() {
     let (_, tag, claim) = asked(&out);
     let later = Hlc(claim.0 + 5);
     let out = solo.hear(N2, Message::Recall { tag: Tag(5), key: tally(), id: id(), claim: later });
-    assert!(out.iter().any(|effect| matches!(effect, Effect::Write(_))), "it is looked up: {out:?}");
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "it is looked up: {out:?}");
     let earlier = solo.hear(N3, Message::Recall { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleStamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
@@ -178,11 +182,11 @@ fn removed(at_ms: i64) -> State {
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(BIRTH_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.ask(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });
-    solo.feed(Input::Written { job: own_write(&out).0, outcome: none() });
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
     let tag_of = |(_, message)| if let Message::Recall { tag, .. } = message { Some(tag) } else { None };
     let tag = sends(&out).into_iter().find_map(tag_of).unwrap();
     let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
-    let goes_on = out.iter().any(|effect| matches!(effect, Effect::Read(_)));
+    let goes_on = out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Read(_))));
     let end = reply(&solo.after(1_001));
     if goes_on { None } else { end.and_then(Result::err) }
 }

@@ -1,8 +1,9 @@
 //! Claims about what reads mend after their reply.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag};
-use crate::event::{Effect, Input};
+use crate::event::Effect;
 use crate::id::NodeId;
+use crate::job::{Job, Outcome};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Tag, Want, WriteOutcome};
 use crate::node::Figures;
@@ -10,7 +11,7 @@ use crate::operation::Operation;
 use crate::port::Durability;
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{formed, key, version};
+use crate::testing::{done, formed, key, version};
 use crate::version::Version;
 
 const N2: NodeId = NodeId(2);
@@ -53,7 +54,7 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.ask(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
-    solo.feed(Input::Found { job: own_read(&out), outcome: mine });
+    solo.feed(done(own_read(&out), Outcome::Found(mine)));
     solo.found(peer, tag(&out), digest(theirs.clone()));
     (peer, solo.found(peer, tag(&out), record(theirs)))
 }
@@ -76,7 +77,7 @@ fn an_absent_peer_is_mended() {
     let mut solo = solo();
     let out = solo.ask(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
-    solo.feed(Input::Found { job: own_read(&out), outcome: record(new()) });
+    solo.feed(done(own_read(&out), Outcome::Found(record(new()))));
     solo.found(peer, tag(&out), digest(old()));
     let out = solo.found(peer, tag(&out), ReadOutcome::Record(Record::default()));
     assert_eq!(repairs(&out).len(), 1);
@@ -88,10 +89,12 @@ fn our_own_disk_is_mended() {
     let mut solo = solo();
     let (_, out) = differing(&mut solo, record(old()), new());
     assert_eq!(repairs(&out), []);
-    let Some(Effect::Write(job)) = out.iter().find(|e| matches!(e, Effect::Write(_))) else { panic!("{out:?}") };
+    let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
+        panic!("{out:?}")
+    };
     assert_eq!((&job.version, job.fresh, job.durability), (&new(), false, Durability::Os));
     assert_eq!(solo.node.figures().repairs, [0, 0, 1, 0, 0]);
-    solo.feed(Input::Written { job: own_write(&out).0, outcome: WriteOutcome::Held });
+    solo.feed(done(own_write(&out).0, Outcome::Written(WriteOutcome::Held)));
     assert!(solo.is_still());
 }
 
@@ -103,7 +106,7 @@ fn an_answer_that_comes_after_the_reply_is_mended_too() {
     let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
     let hedge = solo.after(Limits::default().hedge_after_ms);
     let [(late, Message::Read { want: Want::Record, .. })] = sends(&hedge)[..] else { panic!("{hedge:?}") };
-    solo.feed(Input::Found { job: own_read(&first), outcome: record(new()) });
+    solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
     let out = solo.found(peer, question, digest(new()));
     assert!(reply(&out).is_some() && repairs(&out).is_empty());
     assert!(solo.is_idle() && !solo.is_still());
@@ -119,7 +122,7 @@ fn a_read_waits_for_late_owners_only_so_long() {
     let first = solo.ask(get());
     let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
     solo.after(Limits::default().hedge_after_ms);
-    solo.feed(Input::Found { job: own_read(&first), outcome: record(new()) });
+    solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
     solo.found(peer, tag(&first), digest(new()));
     solo.after(Limits::default().repair_after_ms - 1);
     assert!(!solo.is_still());
@@ -135,7 +138,7 @@ fn reads_that_linger_are_bounded() {
         let first = solo.ask(get());
         let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
         solo.after(Limits::default().hedge_after_ms);
-        solo.feed(Input::Found { job: own_read(&first), outcome: record(new()) });
+        solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
         assert!(reply(&solo.found(peer, tag(&first), digest(new()))).is_some(), "and take no place of others");
     }
     assert_eq!((solo.node.ops.len(), solo.node.lingering), (1, 1));
@@ -156,7 +159,7 @@ fn repairs_under_way_are_bounded_and_forgotten_without_an_answer() {
 fn who_is_not_linked_is_not_mended() {
     let mut solo = solo();
     let out = solo.ask(Request { quorum: Some(3), ..get() });
-    solo.feed(Input::Found { job: own_read(&out), outcome: record(new()) });
+    solo.feed(done(own_read(&out), Outcome::Found(record(new()))));
     solo.found(N2, tag(&out), digest(new()));
     solo.found(N3, tag(&out), digest(old()));
     solo.link(N3, false);

@@ -3,13 +3,14 @@
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Effect, Input};
+use crate::event::Effect;
 use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::job::{Job, Outcome};
 use crate::message::{Message, ReadOutcome, WriteOutcome};
 use crate::operation::Operation;
 use crate::record::Record;
 use crate::request::Request;
-use crate::testing::{CARTS, formed, key, stranger};
+use crate::testing::{CARTS, done, formed, key, stranger};
 
 fn put(key: Key, value: &'static str) -> Request {
     let request = Request::new(Operation::Put { key, value: value.into() });
@@ -22,13 +23,13 @@ fn a_retry_that_has_seen_the_first_attempt_writes_over_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let cart = Key { keyspace: CARTS, ..key("cart") };
     let sent = solo.ask(put(cart.clone(), "v"));
-    solo.feed(Input::Written { job: own_write(&sent).0, outcome: WriteOutcome::Minted { counter: 40 } });
+    solo.feed(done(own_write(&sent).0, Outcome::Written(WriteOutcome::Minted { counter: 40 })));
     assert!(matches!(reply(&solo.after(101)), Some(Err(OpError::Timeout { acks: 1, .. }))));
     let first = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 40 };
     let context: Context = [first].into_iter().collect();
     let out = solo.ask(Request { context: Some(context.clone()), ..put(cart, "v") });
     assert_eq!(own_write(&out).1.dot.counter, 0, "it gets a name of its own");
-    assert!(matches!(&out[0], Effect::Write(job) if job.past == context), "{out:?}");
+    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.past == context), "{out:?}");
 }
 
 #[test]
@@ -71,7 +72,7 @@ fn a_read_that_more_must_answer_by_now_is_begun_anew() {
     let mut solo = Solo::member(1, &state);
     let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
-    solo.feed(Input::Found { job: own_read(&out), outcome: ReadOutcome::Record(Record::default()) });
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     state.epoch = Epoch(state.epoch.0 + 2);
     state.keyspaces.values_mut().for_each(|keyspace| (keyspace.r, keyspace.w) = (3, 3));
     solo.learn(&state);

@@ -5,8 +5,9 @@ use crate::answer::{Answer, Reply};
 use crate::cluster::{Standing, State, TableDigest};
 use crate::context::Context;
 use crate::error::OpError;
-use crate::event::{Effect, HintJob, HintOutcome, HintWork, Input};
+use crate::event::Effect;
 use crate::id::{Key, NodeId};
+use crate::job::{HintJob, HintOutcome, HintWork, Job, Outcome};
 use crate::limits::Limits;
 use crate::message::{Message, ReadOutcome, Refused, Tag, WriteOutcome};
 use crate::operation::Operation;
@@ -14,7 +15,7 @@ use crate::port::Durability;
 use crate::record::Record;
 use crate::request::Request;
 use crate::ring::{Candidate, Ring};
-use crate::testing::{PARTITION_BITS, formed, key, owners};
+use crate::testing::{PARTITION_BITS, done, formed, key, owners};
 use crate::version::Version;
 use bytes::Bytes;
 
@@ -50,7 +51,7 @@ fn acks(effects: &[Effect]) -> (u8, u8) {
 }
 
 fn hint_job(effects: &[Effect]) -> HintJob {
-    let job = |effect: &Effect| if let Effect::Hint(job) = effect { Some(job.clone()) } else { None };
+    let job = |effect: &Effect| if let Effect::Disk(Job::Hint(job)) = effect { Some(job.clone()) } else { None };
     effects.iter().find_map(job).expect("work on the hints")
 }
 
@@ -144,7 +145,7 @@ fn a_node_that_owns_nothing_coordinates_a_sloppy_write_when_no_owner_is_in_reach
     assert!(hint.counted && owners.contains(&hint.id.owner));
     let [(to, owner, tag)] = kept(&out)[..] else { panic!("{out:?}") };
     assert!(to == y && owner != hint.id.owner, "two nodes for two owners");
-    assert_eq!(reply(&solo.feed(Input::Hinted { job, outcome: HintOutcome::Done })), None);
+    assert_eq!(reply(&solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)))), None);
     assert_eq!(acks(&solo.written(y, tag, HELD)), (0, 2));
 }
 
@@ -167,13 +168,13 @@ fn a_stand_in_answers_when_its_disk_holds_the_hint_and_hands_it_over() {
     let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
     let HintJob { job, work: HintWork::Keep(hint, Durability::Sync) } = hint_job(&out) else { panic!("{out:?}") };
     assert!(hint.counted && sends(&out).is_empty(), "no answer before the disk's");
-    let out = solo.feed(Input::Hinted { job, outcome: HintOutcome::Done });
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)));
     assert!(matches!(sends(&out)[..], [(_, Message::Written { tag: Tag(7), outcome: HELD })]), "{out:?}");
     assert_eq!(solo.node.hints().map(|(o, owed)| (o, owed.counted)).collect::<Vec<_>>(), [(a, 1)]);
 
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, work: HintWork::Load { .. } } = hint_job(&load) else { panic!("{load:?}") };
-    let out = solo.feed(Input::Hinted { job, outcome: HintOutcome::Loaded { hints: vec![hint], damaged: vec![] } });
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
     let (to, tag) = match &sends(&out)[..] {
         [(to, Message::Write { tag, fresh: false, durability: Durability::Sync, .. })] => (*to, *tag),
         other => panic!("{other:?}"),
@@ -236,7 +237,7 @@ fn what_a_stand_in_could_not_keep_is_refused_and_not_dropped() {
     let (_, [a, _, _], [x, _]) = five();
     let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
     let job = hint_job(&out).job;
-    let out = solo.feed(Input::Hinted { job, outcome: HintOutcome::Refused(Refused::DiskFull) });
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Refused(Refused::DiskFull))));
     let refused = WriteOutcome::Refused(Refused::DiskFull);
     assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
     assert_eq!((solo.node.hints().count(), solo.node.figures().hints_dropped), (0, [0; 5]));
@@ -253,7 +254,7 @@ fn hint_of_one_that_left(stand_in: NodeId) -> bool {
     let (mut state, [a, _, _], _) = five();
     let (mut solo, out) = asked_to_keep(Limits::default(), stand_in, a, key("k"), version());
     let HintJob { job, work: HintWork::Keep(hint, _) } = hint_job(&out) else { panic!("{out:?}") };
-    solo.feed(Input::Hinted { job, outcome: HintOutcome::Done });
+    solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)));
     state.members.remove(&a);
     let left: Vec<Candidate<'_>> =
         state.members.keys().map(|node| Candidate { node: *node, zone: "", weight: 100 }).collect();
@@ -263,7 +264,7 @@ fn hint_of_one_that_left(stand_in: NodeId) -> bool {
     assert_eq!(solo.node.hints().count(), 1, "it stays: it was promised");
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, .. } = hint_job(&load);
-    let out = solo.feed(Input::Hinted { job, outcome: HintOutcome::Loaded { hints: vec![hint], damaged: vec![] } });
+    let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
     let owners = owners(&state, &key("k"));
     let is_owner = owners.contains(&stand_in);
     let out = if is_owner {
@@ -347,7 +348,7 @@ fn late_reads_are_hedged_after_what_recent_ones_took() {
         let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
         solo.now.mono_us += 3_000;
         let (job, outcome) = (own_read(&out), ReadOutcome::Record(Record::default()));
-        solo.feed(Input::Found { job, outcome });
+        solo.feed(done(job, Outcome::Found(outcome)));
     }
     let after = solo.node.hedge_after_us();
     assert!((3_000..4_000).contains(&after), "{after}");

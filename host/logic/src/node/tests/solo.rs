@@ -2,14 +2,15 @@
 
 use crate::answer::Reply;
 use crate::cluster::{State, TableDigest};
-use crate::event::{Effect, Input, JobId, SealJob, SealOutcome, SealWork, Ticket};
+use crate::event::{Effect, Input, Ticket};
 use crate::id::{Key, NodeId};
+use crate::job::{Job, JobId, Outcome, SealJob, SealOutcome, SealWork};
 use crate::limits::Limits;
 use crate::member::GossipSettings;
 use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::node::{Node, NodeOptions};
 use crate::request::Request;
-use crate::testing::Rules;
+use crate::testing::{Rules, done};
 use crate::time::{Hlc, Now};
 use crate::version::Version;
 use std::sync::Arc;
@@ -58,14 +59,14 @@ impl Solo {
         self.node.step(self.now, input, &self.rules, &mut out);
         // A disk that was never purged says so at once.
         let marks = |effect: &Effect| match effect {
-            Effect::Seal(SealJob { job, work: SealWork::Marks }) => Some(*job),
+            Effect::Disk(Job::Seal(SealJob { job, work: SealWork::Marks })) => Some(*job),
             _ => None,
         };
         for job in out.iter().filter_map(marks).collect::<Vec<_>>() {
             let outcome = SealOutcome::Marks(Vec::new());
-            self.node.step(self.now, Input::Sealed { job, outcome }, &self.rules, &mut out);
+            self.node.step(self.now, done(job, Outcome::Sealed(outcome)), &self.rules, &mut out);
         }
-        out.retain(|effect| !matches!(effect, Effect::Datagram { .. } | Effect::Seal(_)));
+        out.retain(|effect| !matches!(effect, Effect::Datagram { .. } | Effect::Disk(Job::Seal(_))));
         out
     }
 
@@ -119,7 +120,7 @@ impl Solo {
     /// Our own disk did what a write asked it.
     pub(super) fn held_here(&mut self, effects: &[Effect]) -> Vec<Effect> {
         let job = own_write(effects).0;
-        self.feed(Input::Written { job, outcome: WriteOutcome::Held })
+        self.feed(done(job, Outcome::Written(WriteOutcome::Held)))
     }
 
     /// Nothing is left of any operation.
@@ -156,7 +157,7 @@ pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
 /// The write job for our own disk, and its version.
 pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     let job = effects.iter().find_map(|effect| match effect {
-        Effect::Write(job) => Some((job.job, job.version.clone())),
+        Effect::Disk(Job::Write(job)) => Some((job.job, job.version.clone())),
         _ => None,
     });
     job.expect("a write job")
@@ -165,7 +166,7 @@ pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
 /// The read job for our own disk.
 pub(super) fn own_read(effects: &[Effect]) -> JobId {
     let job = effects.iter().find_map(|effect| match effect {
-        Effect::Read(job) => Some(job.job),
+        Effect::Disk(Job::Read(job)) => Some(job.job),
         _ => None,
     });
     job.expect("a read job")

@@ -3,9 +3,9 @@
 
 use super::For;
 use crate::cluster::{CONFIRM_MAX, Entry};
-use crate::event::SealWork;
 use crate::exchange::SyncRefused;
 use crate::id::{Epoch, NodeId, PartitionId};
+use crate::job::SealWork;
 use crate::node::anti_entropy::{Mover, Pair};
 use crate::node::{Node, SOON, Step};
 use crate::sync::End;

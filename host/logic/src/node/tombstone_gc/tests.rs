@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::context::Context;
-use crate::event::{HintWork, Input, Ticket, WriteJob};
+use crate::event::{Input, Ticket};
 use crate::hint;
+use crate::job::{HintWork, WriteJob};
 use crate::limits::Limits;
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::node::town::Town;
@@ -141,9 +142,9 @@ fn a_hint_of_an_epoch_keeps_its_keeper_from_being_drained_of_it() {
     let Version { dot, written, .. } = version;
     let partition = key("k").place(PARTITION_BITS).partition;
     // Nobody can be reached under that id, so it stays.
-    let id = crate::event::HintId { owner: NodeId(9), partition, epoch, written, dot };
-    let kept = crate::event::Hint { id, key: key("k"), version, past: Context::default(), counted: true };
-    let work = |work| [crate::event::HintJob { job: JobId(1), work }];
+    let id = crate::job::HintId { owner: NodeId(9), partition, epoch, written, dot };
+    let kept = crate::job::Hint { id, key: key("k"), version, past: Context::default(), counted: true };
+    let work = |work| [crate::job::HintJob { job: JobId(1), work }];
     hint::work(town.disk(1), &work(HintWork::Keep(kept, Durability::Sync)));
     epochs(&mut town, 3);
     assert!(town.state.closed().epoch < epoch);

@@ -1,7 +1,7 @@
 //! Tests of data types: operations on what is here and what others hold, done once, and never half.
 
-use crate::event::{Apply, Deed};
 use crate::id::{Dot, Incarnation, NodeId};
+use crate::job::{Apply, Deed};
 use crate::port::TypeError;
 use crate::receipt::ReceiptId;
 use crate::replica::*;

@@ -1,30 +1,16 @@
-//! Jobs for the disk and for plugins that answer readers: what a node asks for, and does not wait for.
+//! Jobs that call a plugin for a reader. They run on a thread of their own, because a plugin may be slow.
 
+use super::JobId;
 use crate::id::Key;
-use crate::page::PageAsk;
 use crate::port::{DataTypes, Merged, Resolve, ResolveError, ResolverHash, Siblings, TypeError};
 use crate::time::MonoUs;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The node's name for a job that its disk does.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct JobId(pub u64);
-
-/// See [`crate::event::Effect::List`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ListJob {
-    /// Comes back in [`crate::event::Input::Listed`].
-    pub job: JobId,
-    /// Which records.
-    pub ask: PageAsk,
-}
-
-/// A call of a plugin that may take its time: see [`crate::event::Effect::Ask`].
+/// A call of a plugin that may take its time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AskJob {
-    /// Comes back in [`crate::event::Input::Told`].
     pub job: JobId,
     /// The key that the call is about.
     pub key: Key,
@@ -82,7 +68,7 @@ impl Question {
     }
 }
 
-/// See [`crate::event::Input::Told`].
+/// The output of an [`AskJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
     /// The answer to [`Question::View`].

@@ -1,0 +1,28 @@
+//! The digest table, shared between the disk threads.
+
+use mks_logic::digest::{DigestTable, HoldsDigests};
+use mks_logic::id::KeyspaceId;
+use std::sync::{Mutex, PoisonError};
+
+/// [`DigestTable`], shared between the threads. The lock is never held across a disk access.
+#[derive(Debug)]
+pub struct SharedDigests(Mutex<DigestTable>);
+
+impl SharedDigests {
+    /// Shares `table`.
+    #[must_use]
+    pub const fn new(table: DigestTable) -> Self {
+        Self(Mutex::new(table))
+    }
+
+    /// See [`DigestTable::learn`].
+    pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
+        self.with_digests(|table| table.learn(keyspaces));
+    }
+}
+
+impl HoldsDigests for SharedDigests {
+    fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
+        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -1,0 +1,194 @@
+//! Runs the disk jobs of simulated nodes, with random delays and the deliberate bugs that concern them.
+
+use crate::mutation::Mutation;
+use crate::plan::MS;
+use crate::rules::rehearse;
+use crate::site::Phase;
+use crate::workloads::Kind;
+use crate::world::{Local, World};
+use mks_logic::event::Input;
+use mks_logic::hint;
+use mks_logic::id::NodeId;
+use mks_logic::job::{
+    AskJob, Done, HintJob, HintOutcome, HintWork, Job, Looked, MoveJob, MoveOutcome, MoveWork, Outcome, Question,
+    ReadJob, ScrubJob, ScrubOutcome, ScrubWork, Told, WriteJob,
+};
+use mks_logic::message::WriteOutcome;
+use mks_logic::moves;
+use mks_logic::port::Durability;
+use mks_logic::replica;
+use mks_logic::scrub;
+use mks_logic::shadow::Trial;
+use std::collections::BTreeMap;
+
+impl World {
+    pub(crate) fn submit_job(&mut self, id: NodeId, job: Job) {
+        match job {
+            Job::Write(job) => self.write_soon(id, job),
+            Job::Read(job) => self.read_soon(id, job),
+            Job::List(job) => self.list_soon(id, job),
+            Job::Ask(job) => self.ask_code(id, job),
+            Job::Hint(job) => self.hint(id, job),
+            Job::Scrub(job) => self.scrub(id, job),
+            Job::Move(job) => self.moves_soon(id, job),
+            Job::Seal(job) => self.seals(id, job),
+            // A job without a deliberate bug or a special delay needs no arm of its own.
+            job => {
+                let done = job.run(self.machine(id).ports());
+                self.end_job(id, done);
+            }
+        }
+    }
+
+    /// Passes a finished job to its node after a delay.
+    pub(crate) fn report_done(&mut self, id: NodeId, delay_us: u64, done: Done) {
+        self.local(id, delay_us, Local::Input(Box::new(Input::Done(done))));
+    }
+
+    /// Reports a finished job after a random delay. The process then ends if its store has stopped.
+    pub(crate) fn end_job(&mut self, id: NodeId, done: Done) {
+        let delay = self.dice.between(20, MS) * self.machine(id).slow;
+        self.report_done(id, delay, done);
+        if self.machine(id).disk.is_stopped() {
+            self.local(id, delay, Local::Die);
+        }
+    }
+
+    fn read_soon(&mut self, id: NodeId, job: ReadJob) {
+        let delay = self.dice.between(20, MS) * self.machine(id).slow;
+        if self.dice.chance(50) {
+            self.read(id, job, delay);
+        } else {
+            self.local(id, delay, Local::Read(Box::new(job)));
+        }
+    }
+
+    pub(crate) fn read(&mut self, id: NodeId, job: ReadJob, delay: u64) {
+        let done = Job::Read(job).run(self.machine(id).ports());
+        self.report_done(id, delay, done);
+    }
+
+    fn write_soon(&mut self, id: NodeId, mut job: WriteJob) {
+        let mutation = self.site.plan.mutation;
+        job.fresh &= mutation != Some(Mutation::NoFreshMark);
+        if mutation == Some(Mutation::AckBeforeCommit) {
+            self.report_done(id, 0, Job::Write(job.clone()).done(Outcome::Written(WriteOutcome::Held)));
+        }
+        self.twist(id, &mut job);
+        self.machine(id).waiting.push(job);
+        self.commit_soon(id);
+    }
+
+    pub(crate) fn commit_soon(&mut self, id: NodeId) {
+        let delay = self.dice.between(50, 3 * MS);
+        let machine = self.machine(id);
+        if !machine.committing && !machine.waiting.is_empty() {
+            machine.committing = true;
+            let delay = delay * machine.slow;
+            self.local(id, delay, Local::Commit);
+        }
+    }
+
+    pub(crate) fn commit(&mut self, id: NodeId) {
+        let mutation = self.site.plan.mutation;
+        let machine = self.machine(id);
+        let group: Vec<WriteJob> = std::mem::take(&mut machine.waiting);
+        machine.committing = false;
+        let shadows = machine.state.shadowed();
+        let before = self.rows_before(id, &group);
+        let (outcomes, _, trials) = replica::absorb_shadowed(self.machine(id).ports(), &group, &shadows);
+        self.add_again(id, before);
+        trials.iter().for_each(rehearse);
+        let machine = self.machine(id);
+        let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
+        self.check(|invariant, site| invariant.committed(site, id, &group));
+        let delay = self.dice.between(10, MS) * slow;
+        if mutation != Some(Mutation::AckBeforeCommit) {
+            for (job, mut outcome) in group.into_iter().zip(outcomes) {
+                if let (Some(Mutation::OldName), WriteOutcome::Minted { counter }) = (mutation, &mut outcome) {
+                    *counter -= 1;
+                }
+                self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
+            }
+        }
+        if stopped {
+            self.die_soon(id, delay);
+        }
+        self.commit_soon(id);
+    }
+
+    fn ask_code(&mut self, id: NodeId, mut job: AskJob) {
+        self.twist_question(&mut job);
+        let machine = self.machine(id);
+        let (told, slow) = (job.ask(&machine.rules, &machine.rules), machine.slow);
+        if let (Question::Merge(siblings), Told::Merge(Ok(merged))) = (&job.question, &told) {
+            let shadows = machine.state.shadowed();
+            Trial::by_value(&shadows, job.code, &job.key, siblings, merged).iter().for_each(rehearse);
+        }
+        let told = self.twist_answer(told);
+        let delay = self.dice.between(20, MS) * slow;
+        self.report_done(id, delay, Job::Ask(job).done(Outcome::Told(told)));
+    }
+
+    fn hint(&mut self, id: NodeId, mut job: HintJob) {
+        let mutation = self.site.plan.mutation;
+        let fake = match (&mut job.work, mutation) {
+            (HintWork::Keep(_, durability), Some(Mutation::HintNotSynced)) => {
+                *durability = Durability::Os;
+                None
+            }
+            (HintWork::Keep(..), Some(Mutation::HintNotKept)) => Some(HintOutcome::Done),
+            (HintWork::Count, Some(Mutation::HintsForgotten)) => Some(HintOutcome::Counted(BTreeMap::new())),
+            _ => None,
+        };
+        let machine = self.machine(id);
+        let outcome = fake.unwrap_or_else(|| hint::work(&machine.disk, std::slice::from_ref(&job)).remove(0));
+        if let (HintOutcome::Loaded { hints, .. }, Some(Mutation::HintDroppedEarly)) = (&outcome, mutation) {
+            let work = HintWork::Drop(hints.iter().map(|hint| hint.id).collect());
+            hint::work(&machine.disk, &[HintJob { job: job.job, work }]);
+        }
+        let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
+        let delay = self.dice.between(20, MS) * slow;
+        self.report_done(id, delay, Job::Hint(job).done(Outcome::Hinted(outcome)));
+        if stopped {
+            self.die_soon(id, delay);
+        }
+    }
+
+    /// A check and a mend lie between two commits, as commits happen in one moment.
+    fn scrub(&mut self, id: NodeId, job: ScrubJob) {
+        let outcome = match (self.site.plan.mutation, &job.work) {
+            (Some(Mutation::NoScrub), ScrubWork::Look { .. }) => ScrubOutcome::Looked(Looked::default()),
+            (_, work) => scrub::work(self.machine(id).ports(), work),
+        };
+        self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
+    }
+
+    /// Where deletes are the point, or several keyspaces lose copies, disks often take their time to remove what their
+    /// node does not own any more.
+    fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
+        let slow = self.site.plan.workload == Kind::Graves || self.site.plan.neighbour;
+        let drops = slow && matches!(job.work, MoveWork::Drop { .. });
+        if drops && self.site.phase == Phase::Safety && self.dice.chance(70) {
+            // Who says too early that it is done is found out while it is not.
+            let longer = if self.site.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
+            let delay = self.dice.between(0, longer * self.site.plan.lasting_us);
+            return self.local(id, delay, Local::Move(job));
+        }
+        self.moves(id, job);
+    }
+
+    /// It lies between two commits, as commits happen in one moment.
+    pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
+        let keeps = self.site.plan.mutation == Some(Mutation::NothingDropped);
+        let outcome = match job.work {
+            MoveWork::Drop { .. } if keeps => MoveOutcome::Dropped { records: 0, next: None },
+            MoveWork::Sweep { .. } if self.site.plan.mutation == Some(Mutation::DroppedKept) => {
+                MoveOutcome::Swept { records: 0, next: None }
+            }
+            MoveWork::Survey if keeps => MoveOutcome::Surveyed(Vec::new()),
+            _ => moves::work(self.machine(id).ports(), &job.work),
+        };
+        self.end_job(id, Job::Move(job).done(Outcome::Moved(outcome)));
+    }
+}
