@@ -53,4 +53,5 @@ pub mod get;
 pub mod list;
 mod run;
 pub mod batch;
+pub mod subscription;
 pub mod node;

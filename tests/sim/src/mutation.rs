@@ -158,6 +158,8 @@ mutations! {
     SinceEarly, "since-early";
     /// A watcher keeps its keys although tombstones that it has not seen were purged.
     PurgedUnseen, "purged-unseen";
+    /// A resume token covers changes that were lost with the connection before they reached the client.
+    TokenAhead, "token-ahead";
     /// A session token does not list the writes of its client.
     SessionForgets, "session-forgets";
     /// A read of a session keeps waiting for a key whose tombstone was purged.

@@ -1,5 +1,6 @@
-//! Clients that watch a partition or a partition key, and keep a copy of its keys. They change nodes, pause, and lose
-//! answers. After the faults each copy counts as a quorum read, so all invariants about reads check it.
+//! Clients that watch a keyspace, a partition or a partition key, and keep a copy of its keys. They change nodes, lose
+//! their connection, and resume with their last token. After the faults each copy counts as a quorum read, so all
+//! invariants about reads check it.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -10,14 +11,15 @@ use crate::site::{Phase, Site};
 use crate::world::{Event, World};
 use mks_logic::answer::{Answer, Reply};
 use mks_logic::event::Ticket;
-use mks_logic::id::{Epoch, NodeId};
+use mks_logic::id::{Epoch, Key, NodeId};
 use mks_logic::limits::Limits;
 use mks_logic::operation::Operation;
 use mks_logic::page::{Listed, Listing, Show, Span};
 use mks_logic::request::Request;
+use mks_logic::subscription::{Notice, Subscription};
 use mks_logic::version::Version;
 use mks_logic::watch::{Cursor, Poll, Polled, Since};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Runs with watchers, percent of those that can have some.
@@ -43,54 +45,89 @@ impl Plan {
     }
 }
 
-/// One watching client.
+/// One watching client, with the state that its node keeps for the watch.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     dice: Dice,
-    poll: Poll,
-    /// Only the answer to this poll counts.
-    ticket: Ticket,
-    sent_us: u64,
-    /// When the last poll was sent that left no change behind.
-    current_us: u64,
+    subscription: Subscription,
+    /// The progress of each poll of the subscription.
+    partitions: Vec<Progress>,
+    last_ticket: Ticket,
+    /// The cursors in the last resume token that reached the client.
+    token: Vec<Poll>,
     /// The watched keys by engine key.
     copy: BTreeMap<Vec<u8>, Listed>,
+}
+
+/// The polls of one watched partition.
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// The poll that is scheduled or sent. Answers with other tickets are ignored.
+    ticket: Option<Ticket>,
+    sent_us: u64,
+    /// When the watcher sent the last poll that left no change unread.
+    current_us: u64,
 }
 
 impl Watcher {
     fn new(number: usize, site: &Site) -> Self {
         let mut dice = Dice::new(site.plan.seed, part::WATCHERS + ((1 + number as u64) << 32));
         let key = &site.keys[dice.below(site.keys.len() as u64) as usize];
-        let span = if dice.chance(70) {
-            Span::of_partition(key.keyspace, key.place(PARTITION_BITS).partition)
-        } else {
-            Span::of_sort_keys(key, PARTITION_BITS, b"", None)
+        let partition_of = |key: &Key| key.place(PARTITION_BITS).partition;
+        let spans = match dice.below(100) {
+            0..40 => vec![Span::of_partition(key.keyspace, partition_of(key))],
+            40..70 => {
+                let keys = site.keys.iter().filter(|other| other.keyspace == key.keyspace);
+                let partitions: BTreeSet<_> = keys.map(partition_of).collect();
+                partitions.into_iter().map(|partition| Span::of_partition(key.keyspace, partition)).collect()
+            }
+            _ => vec![Span::of_sort_keys(key, PARTITION_BITS, b"", None)],
         };
-        let poll = Poll { span, show: Show::Values, cursor: Cursor::new(true), waits: false };
-        let ticket = Ticket(TICKETS.start + number as u64);
-        Self { dice, poll, ticket, sent_us: 0, current_us: 0, copy: BTreeMap::new() }
+        let poll = |span| Poll { span, show: Show::Values, cursor: Cursor::new(true), waits: false };
+        let token: Vec<Poll> = spans.into_iter().map(poll).collect();
+        Self {
+            dice,
+            subscription: Subscription::new(token.clone(), 0),
+            partitions: vec![Progress::default(); token.len()],
+            last_ticket: Ticket(TICKETS.start + number as u64),
+            token,
+            copy: BTreeMap::new(),
+        }
     }
 
-    fn apply(&mut self, polled: &Polled, mutation: Option<Mutation>) {
-        if polled.reset && mutation != Some(Mutation::PurgedUnseen) {
-            self.copy.clear();
+    /// Passes an answer to the subscription, and its notices to the client.
+    fn answered(&mut self, now_us: u64, index: usize, mut polled: Polled, mutation: Option<Mutation>) {
+        if let Some(notice) = self.subscription.tick(now_us) {
+            self.receive(notice);
         }
-        for change in &polled.changes {
+        if !polled.more {
+            self.partitions[index].current_us = self.partitions[index].sent_us;
+        }
+        match (mutation, &mut polled.cursor) {
+            (Some(Mutation::FollowSkips), Cursor { source: Some(source), .. }) if polled.more => source.position += 1,
+            (Some(Mutation::SinceEarly), Cursor { since: Since::Sealed(epoch), .. }) => *epoch = Epoch(epoch.0 + 8),
+            (Some(Mutation::PurgedUnseen), _) => polled.reset = false,
+            _ => {}
+        }
+        if let Some(notice) = self.subscription.answered(now_us, index, polled) {
+            self.receive(notice);
+        }
+    }
+
+    fn receive(&mut self, notice: Notice) {
+        if notice.reset {
+            self.copy.retain(|_, listed| listed.key.place(PARTITION_BITS).partition != notice.partition);
+        }
+        for change in notice.changes {
             let engine_key = change.key.engine_key(PARTITION_BITS);
             if change.versions.iter().all(Version::is_tombstone) {
                 self.copy.remove(&engine_key);
             } else {
-                self.copy.insert(engine_key, change.clone());
+                self.copy.insert(engine_key, change);
             }
         }
-        (self.poll.cursor, self.poll.waits) = (polled.cursor.clone(), !polled.more);
-        if !polled.more {
-            self.current_us = self.sent_us;
-        }
-        match (mutation, &mut self.poll.cursor) {
-            (Some(Mutation::FollowSkips), Cursor { source: Some(source), .. }) if polled.more => source.position += 1,
-            (Some(Mutation::SinceEarly), Cursor { since: Since::Sealed(epoch), .. }) => *epoch = Epoch(epoch.0 + 8),
-            _ => {}
+        if notice.has_token {
+            self.token = self.subscription.polls().to_vec();
         }
     }
 }
@@ -99,66 +136,98 @@ impl World {
     pub(crate) fn start_watchers(&mut self) {
         for number in 0..if self.site.plan.watched { WATCHERS } else { 0 } {
             self.watchers.push(Watcher::new(number, &self.site));
-            self.poll_after(number, 50 * MS);
+            self.read_after(number, 50 * MS);
         }
     }
 
-    /// Gives a watcher a new ticket, and lets it poll after a time unless it has another ticket by then.
-    fn poll_after(&mut self, number: usize, after_us: u64) -> Ticket {
-        self.watchers[number].ticket.0 += WATCHERS as u64;
-        let ticket = self.watchers[number].ticket;
+    /// Schedules the polls that a watcher's subscription wants to read.
+    fn read_after(&mut self, number: usize, after_us: u64) {
+        while let Some(index) = self.watchers[number].subscription.next_read() {
+            self.poll_after((number, index), after_us);
+        }
+    }
+
+    /// Schedules a poll under a new ticket, which cancels the earlier ticket of that partition.
+    fn poll_after(&mut self, (number, index): (usize, usize), after_us: u64) -> Ticket {
+        let watcher = &mut self.watchers[number];
+        watcher.last_ticket.0 += WATCHERS as u64;
+        let ticket = watcher.last_ticket;
+        watcher.partitions[index].ticket = Some(ticket);
         self.schedule(after_us, Event::Poll(ticket));
         ticket
     }
 
+    /// The watcher and the index of the poll that have this ticket.
+    fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
+        let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
+        self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))
+    }
+
     pub(crate) fn poll(&mut self, ticket: Ticket) {
-        let Some(number) = self.watchers.iter().position(|watcher| watcher.ticket == ticket) else { return };
-        // A node that is killed never answers.
-        let ticket = self.poll_after(number, DEADLINE_MS * MS);
+        let Some((number, index)) = self.poll_of(ticket) else { return };
+        // A killed node never answers, so the poll is repeated after its deadline.
+        let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
-        watcher.sent_us = self.site.now_us;
-        let request = Request::new(Operation::Watch(Box::new(watcher.poll.clone())));
+        watcher.partitions[index].sent_us = self.site.now_us;
+        let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
         if let Some(node) = self.site.any_upgraded(&mut watcher.dice) {
             self.submit(node, ticket, request);
         }
     }
 
     pub(crate) fn polled(&mut self, ticket: Ticket, reply: &Reply) {
-        let Some(number) = self.watchers.iter().position(|watcher| watcher.ticket == ticket) else { return };
-        let (watcher, plan) = (&mut self.watchers[number], &self.site.plan);
+        let Some((number, index)) = self.poll_of(ticket) else { return };
+        let (watcher, plan, now_us) = (&mut self.watchers[number], &self.site.plan, self.site.now_us);
         let disconnects = self.site.phase == Phase::Safety && watcher.dice.chance(4);
-        let pause_us = match reply {
-            _ if disconnects => watcher.dice.between(MS, plan.load_us),
-            Ok(Answer::Polled(polled)) => {
-                watcher.apply(polled, plan.mutation);
-                let pause_us = watcher.dice.between(10, 10 * MS);
-                self.check(|invariant, site| invariant.polled(site, number, polled));
-                pause_us
+        match reply {
+            _ if disconnects => {
+                if let (Some(Mutation::TokenAhead), Ok(Answer::Polled(polled))) = (plan.mutation, reply) {
+                    watcher.token[index].cursor = polled.cursor.clone();
+                }
+                watcher.subscription = Subscription::new(watcher.token.clone(), now_us);
+                watcher.partitions.iter_mut().for_each(|poll| poll.ticket = None);
+                let pause_us = watcher.dice.between(MS, plan.load_us);
+                self.read_after(number, pause_us);
             }
-            _ => 100 * MS,
-        };
-        self.poll_after(number, pause_us);
+            Ok(Answer::Polled(polled)) => {
+                watcher.partitions[index].ticket = None;
+                watcher.answered(now_us, index, Polled::clone(polled), plan.mutation);
+                let pause_us = watcher.dice.between(10, 10 * MS);
+                if watcher.subscription.polls()[index].waits {
+                    self.poll_after((number, index), pause_us);
+                }
+                self.read_after(number, pause_us);
+                self.check(|invariant, site| invariant.polled(site, number, polled));
+            }
+            _ => drop(self.poll_after((number, index), 100 * MS)),
+        }
     }
 
-    /// Lets the owners converge and the watchers catch up. Then each copy is checked as the answer to a range.
+    /// Lets the owners converge and the watchers catch up. Then each copy is checked as the answers to ranges.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
         if self.watchers.is_empty() || self.site.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();
         }
         self.repair_all(nodes);
         let begun_us = self.site.now_us;
-        for number in 0..self.watchers.len() {
-            self.poll_after(number, 0);
+        let polls = self.watchers.iter().flat_map(|watcher| &watcher.partitions);
+        for ticket in polls.filter_map(|poll| poll.ticket).collect::<Vec<_>>() {
+            self.schedule(0, Event::Poll(ticket));
         }
-        let behind = |world: &Self| world.watchers.iter().filter(|watcher| watcher.current_us < begun_us).count();
+        let is_behind = |watcher: &&Watcher| watcher.partitions.iter().any(|poll| poll.current_us < begun_us);
+        let behind = |world: &Self| world.watchers.iter().filter(is_behind).count();
         self.advance_while(begun_us + CATCH_UP_MS * MS, |world| behind(world) > 0);
         self.site.watchers_behind = behind(self);
         for watcher in std::mem::take(&mut self.watchers) {
-            let listing = Listing { span: watcher.poll.span, show: Show::Values, limit: u32::MAX, scans: true };
-            let request = Request::new(Operation::List(listing));
-            let ticket = self.clients.ask(None, nodes[0], (request, Vec::new()), &mut self.site);
-            let (count, found) = (watcher.copy.len() as u64, watcher.copy.into_values().collect());
-            self.replied(nodes[0], ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
+            for Poll { span, .. } in watcher.token {
+                let copied = watcher.copy.iter().filter(|(engine_key, _)| span.holds(engine_key));
+                let found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
+                let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
+                let request = Request::new(Operation::List(listing));
+                let ticket = self.clients.ask(None, nodes[0], (request, Vec::new()), &mut self.site);
+                let count = found.len() as u64;
+                self.replied(nodes[0], ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
+            }
         }
     }
 }
