@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 pub type At = u64;
 
 /// What a client did to one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Act {
     /// Wrote this value, or deleted (`None`).
     Write(Option<u64>),
@@ -15,7 +15,7 @@ pub enum Act {
 }
 
 /// One act with its time.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Event {
     /// Position in the run's keys.
     pub key: usize,

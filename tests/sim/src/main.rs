@@ -6,6 +6,7 @@ use mks_tests_sim::mutation::Mutation;
 use mks_tests_sim::plan::{Cuts, Plan};
 use mks_tests_sim::run::{Report, Violation, run, shrink};
 use mks_tests_sim::trace::Keep;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -17,6 +18,7 @@ usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seed
        mks-sim --seed SEED [--nodes N] [--operations N] [--without FAULT,...] [--trace]
        mks-sim --measure [--seeds N]                                      figures of speed, on one thread
        mks-sim --month [--seeds N] [--seed SEED]                          a machine that is off for 30 days
+       mks-sim --digests [--seeds N] [--from SEED]                        a hash of each history, to compare two builds
        either may have a deliberate bug: [--mutation NAME]; many seeds may be those of one workload: [--workload NAME]";
 
 /// Lines of the trace that a failing seed shows.
@@ -35,6 +37,7 @@ struct Options {
     trace: bool,
     measure: bool,
     month: bool,
+    digests: bool,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
@@ -44,6 +47,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--trace" => Some(&mut options.trace),
             "--measure" => Some(&mut options.measure),
             "--month" => Some(&mut options.month),
+            "--digests" => Some(&mut options.digests),
             _ => None,
         };
         if let Some(switch) = switch {
@@ -78,6 +82,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match parse(std::env::args().skip(1)) {
+        Ok(options) if options.digests => digests(&options),
         Ok(options) if options.seed.is_some() => one(&options),
         Ok(options) => many(&options),
         Err(error) => {
@@ -97,6 +102,17 @@ fn whole(seed: u64, options: &Options) -> Plan {
         (_, true) => Plan::month(seed),
         _ => Plan::draw(seed),
     }
+}
+
+/// Prints a digest of each seed's history. A change that only moves or renames code leaves all of them equal.
+fn digests(options: &Options) -> ExitCode {
+    let from = options.from.unwrap_or(0);
+    for seed in from..from + options.seeds.unwrap_or(200) {
+        let outcome = run(&plan(seed, options), Keep::Nothing);
+        let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one(&outcome.history);
+        println!("{seed} {digest:016x} {} steps {} us", outcome.report.steps, outcome.report.simulated_us);
+    }
+    ExitCode::SUCCESS
 }
 
 /// One seed, closely.
