@@ -1,0 +1,12 @@
+#!/usr/bin/env bash
+# `./dev sim` and `./dev fuzz`: long runs of the simulator and the fuzzer. ./dev sources this file.
+# shellcheck disable=SC2154
+
+# Optimised, and with every assertion on.
+cmd_sim() {
+  need_basics; need_rust
+  bounded "$build_timeout" cargo build -p mks-tests-sim --profile sim || die "the build failed; see above"
+  "$CARGO_TARGET_DIR/sim/mks-sim" "$@"
+}
+
+cmd_fuzz() { need_toolchain; have c++ || install_packages g++; exec tests/fuzz/run "$@"; }
