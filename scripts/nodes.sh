@@ -142,7 +142,7 @@ http = "127.0.0.1:$(http_port "$i")"
 [cluster]
 key_file = "$state/cluster.key"
 $entry
-expect = $nodes
+initial_nodes = $nodes
 join_policy = "auto"
 start_command = "./dev start {node}"
 
@@ -153,11 +153,11 @@ TOML
 
 # Starts nodes that don't run; $1: how many a new cluster waits for.
 start_nodes() {
-  local i expect=$1
+  local i initial_nodes=$1
   shift
   step "starting node(s) $*"
   for i in "$@"; do
-    write_config "$i" "$expect" "$(cat "$state/adapter")"
+    write_config "$i" "$initial_nodes" "$(cat "$state/adapter")"
     launch "$i"
   done
   wait_ready "$@"
