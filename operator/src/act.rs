@@ -1,4 +1,4 @@
-//! Carries out the actions of a decision.
+//! Executes the actions of a decision, through the API server or a node's admin API.
 
 use crate::decide::Action;
 use crate::names::{HIGHEST, STAGE, stage_word};
@@ -41,7 +41,8 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
         Action::Start(number) => store.create::<StatefulSet>(stateful_set(store, observed, number)).await,
         Action::Restart(number) => {
             let mut set: StatefulSet = serde_json::from_value(stateful_set(store, observed, number))?;
-            // The API server refuses it if the set, or the readiness of its pod, has changed since it was read.
+            // The API server rejects the update if the `StatefulSet`, or the readiness of its pod, changed after it was
+            // read.
             set.metadata.resource_version = observed.sets[&Some(number)].metadata.resource_version.clone();
             store.api().replace(&names.object(Some(number)), &PostParams::default(), &set).await?;
             Ok(())
@@ -52,7 +53,7 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
     }
 }
 
-/// Whether the action failed only because the world has changed since it was read.
+/// Whether the action failed only because a Kubernetes object or the epoch changed after the operator read it.
 pub(crate) fn is_outdated(error: &anyhow::Error) -> bool {
     let in_kubernetes = matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.is_conflict());
     in_kubernetes || error.downcast_ref::<mks_client::Error>().is_some_and(|error| error.reason() == "STALE_PLAN")

@@ -1,4 +1,5 @@
-//! The loop: a pass over a store when it or one of its `StatefulSet`s has changed, and after a pause.
+//! The reconcile loop. It runs a pass over a store when the resource or one of its `StatefulSet`s changes, and
+//! periodically.
 
 pub use crate::store::Defaults;
 
@@ -23,14 +24,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pauses between two passes.
+/// The pause between two passes while a change is in progress.
 const AT_WORK: Duration = Duration::from_secs(1);
 const IN_TROUBLE: Duration = Duration::from_secs(3);
 const AT_REST: Duration = Duration::from_secs(15);
-/// Changes that follow each other within this time lead to one pass.
+/// Changes that follow each other within this time trigger a single pass.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 const STORES_AT_ONCE: u16 = 8;
-/// The API server refuses an event with more than 1 kB.
+/// The API server rejects an event whose note is longer than 1 kB.
 const NOTE_BYTES_MAX: usize = 1_000;
 
 struct Context {
@@ -39,7 +40,7 @@ struct Context {
     metrics: Metrics,
 }
 
-/// Runs the stores of these namespaces, or of all if there is none. It ends only when it is dropped.
+/// Reconciles the stores in `namespaces`, or in all namespaces if the list is empty. Runs until the future is dropped.
 pub async fn run(client: Client, namespaces: &[String], defaults: Defaults, metrics: Metrics) {
     let context = Arc::new(Context { client, defaults, metrics });
     let scopes = namespaces.iter().map(|name| Some(name.as_str())).chain(namespaces.is_empty().then_some(None));
@@ -74,7 +75,7 @@ async fn reconcile(cached: Arc<MyKeyStore>, context: Arc<Context>) -> Result<con
     Ok(controller::Action::requeue(pause))
 }
 
-/// Returns the pause before the next pass.
+/// Reconciles one store and writes its status. Returns the pause before the next pass.
 async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration> {
     let stores = api::<MyKeyStore>(&context.client, cached.namespace().as_deref());
     let resource = stores.get_opt(&cached.name_any()).await?;
@@ -108,7 +109,7 @@ async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration
         let type_ = if is_trouble { EventType::Warning } else { EventType::Normal };
         let note = Some(status.message[..status.message.floor_char_boundary(NOTE_BYTES_MAX)].to_owned());
         let event = Event { type_, reason: status.phase, note, action: "Reconcile".into(), secondary: None };
-        // A recorder that is kept would count this as a repeat of an earlier event, and drop its message.
+        // A reused recorder would count this event as a repeat of an earlier one, and drop its message.
         Recorder::new(context.client.clone(), "mks-operator".into())
             .publish(&event, &store.resource.object_ref(&()))
             .await?;
@@ -121,7 +122,9 @@ async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration
     })
 }
 
-/// The decision, or what has kept it from being carried out.
+/// Executes the actions of `decision` in order. Returns `decision`, or the phase `ActionFailed` if an action fails.
+///
+/// An action that is rejected as outdated skips the remaining actions, and is not a failure.
 async fn carry_out(store: &Store, observed: &Observed, decision: Decision, context: &Context) -> Decision {
     for action in &decision.actions {
         tracing::debug!(namespace = store.names.namespace, store = store.names.store, ?action);

@@ -1,6 +1,7 @@
-//! What the operator does next. The rules are tried in their order, and the first one that applies decides.
+//! Decides the operator's next step, as a pure function of the spec and the observed state. The first rule that applies
+//! wins.
 //!
-//! No action deletes a volume or a Secret. The rules go on from the state that any of the actions leaves.
+//! No action deletes a volume or a Secret. The rules can resume from the state after any action.
 
 mod members;
 mod objects;
@@ -14,44 +15,43 @@ use crate::seen::{Cluster, Secret, Seen, Stage};
 pub enum Action {
     /// Creates a Secret, or renews its certificate.
     Issue(Secret),
-    /// Creates the Service of a node, or that of clients.
+    /// Creates the Service of a node, or with `None` the Service for clients.
     CreateService(Option<Number>),
-    /// Deletes the Service of a node.
     DeleteService(Number),
-    /// Creates or deletes the `PodDisruptionBudget`.
+    /// Creates the `PodDisruptionBudget` if true, and deletes it if false.
     SetBudget(bool),
     /// Creates an empty volume.
     CreateVolume(Number, Stage),
     /// Moves a volume to a later stage.
     Mark(Number, Stage),
-    /// Records the highest number of a node on the Secret with the key, which outlives each volume.
+    /// Records the highest node number on the Secret of the cluster key, which outlives all volumes.
     Record(Number),
     /// Requests `storage.size` for a volume.
     Expand(Number),
     /// Creates the `StatefulSet` of a node.
     Start(Number),
-    /// Gives a `StatefulSet` the present template, so that its pod is replaced.
+    /// Updates a node's `StatefulSet` to the current template, so that Kubernetes replaces the pod.
     Restart(Number),
     /// Deletes the `StatefulSet` of a node.
     Stop(Number),
-    /// Changes the members, if the cluster is still in this epoch.
+    /// Requests membership changes. The cluster rejects them unless it is still in the given epoch.
     Change(Vec<Wish>, u64),
-    /// Adds the user `monitor`.
+    /// Adds the user `monitor`, for Prometheus.
     AddMonitor,
 }
 
-/// A change of the members.
+/// A membership change that the operator requests from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
     /// Sets the zone of a member.
     Place(Number, String),
-    /// Gives a joining node its share.
+    /// Assigns partitions to a joining node.
     Accept(Number),
     /// Lets a member hand over its data and leave.
     Leave(Number),
     /// Removes a member that is dead.
     Forget(Number),
-    /// Gives the share of a dead member to a joining node.
+    /// Assigns the partitions of a dead member to a joining node.
     Replace {
         /// The dead member.
         gone: Number,
@@ -60,7 +60,7 @@ pub enum Wish {
     },
 }
 
-/// The state of a store, for its status. `docs/operations/kubernetes.md` explains each.
+/// The state of a store, as its status reports it. `docs/operations/kubernetes.md` explains each phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Available,
@@ -85,7 +85,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Whether the operator is at work, and needs no help.
+    /// Whether the operator is making a change that needs no help from the user.
     #[must_use]
     pub const fn is_progress(self) -> bool {
         matches!(
@@ -94,30 +94,29 @@ impl Phase {
         )
     }
 
-    /// Whether a user should look at the store.
+    /// Whether the store needs the user's attention.
     #[must_use]
     pub const fn is_trouble(self) -> bool {
         !self.is_progress() && !matches!(self, Self::Available | Self::Paused | Self::Suspended)
     }
 }
 
-/// What to report, and what to do.
+/// The phase and message for a store's status, and the actions to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// For the status.
     pub phase: Phase,
-    /// For the status.
     pub message: String,
-    /// In this order. The first failure ends them.
+    /// The operator executes the actions in this order, and stops at the first failure.
     pub actions: Vec<Action>,
 }
 
 impl Phase {
+    /// A decision that only reports this phase.
     fn says(self, message: impl Into<String>) -> Decision {
         Decision { phase: self, message: message.into(), actions: Vec::new() }
     }
 
-    /// `None` without actions.
+    /// A decision in this phase with `actions`, or `None` if there are no actions.
     fn does(self, message: impl Into<String>, actions: impl IntoIterator<Item = Action>) -> Option<Decision> {
         Some(Decision { actions: actions.into_iter().collect(), ..self.says(message) })
             .filter(|decision| !decision.actions.is_empty())
@@ -127,7 +126,8 @@ impl Phase {
 type Rule = fn(&Spec, &Seen) -> Option<Decision>;
 type ClusterRule = fn(&Spec, &Seen, &Cluster) -> Option<Decision>;
 
-/// These need no answer of a node. Nothing is created while a key or the data is missing.
+/// Rules that apply even if no node responds. Their order ensures that nothing is created while a key or the data is
+/// missing.
 const RULES: [Rule; 11] = [
     objects::pause,
     objects::suspend,
@@ -142,7 +142,8 @@ const RULES: [Rule; 11] = [
     restarts::repair,
 ];
 
-/// These need a leader. A dead member can hold up a move without end, so its replacement comes first.
+/// Rules that apply only while the epoch log has a leader. A dead member can block a move indefinitely, so its
+/// replacement comes first.
 const CLUSTER_RULES: [ClusterRule; 8] = [
     members::replace,
     members::await_moves,
@@ -154,7 +155,7 @@ const CLUSTER_RULES: [ClusterRule; 8] = [
     members::finish,
 ];
 
-/// The next step towards the spec.
+/// Returns the next step that brings the observed state closer to the spec.
 #[must_use]
 pub fn next(spec: &Spec, seen: &Seen) -> Decision {
     if let Some(decision) = RULES.iter().find_map(|rule| rule(spec, seen)) {
@@ -170,7 +171,7 @@ pub fn next(spec: &Spec, seen: &Seen) -> Decision {
     decision.unwrap_or_else(|| Phase::Available.says("all nodes serve"))
 }
 
-/// `node 2`, or `nodes 2, 3`.
+/// Formats node numbers as `node 2` or `nodes 2, 3`.
 fn nodes(numbers: &[Number]) -> String {
     let list = numbers.iter().map(Number::to_string).collect::<Vec<_>>().join(", ");
     if numbers.len() == 1 { format!("node {list}") } else { format!("nodes {list}") }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const NAME: &str = "mks-operator";
 const PERIOD: Duration = Duration::from_secs(2);
-/// A holder that could not renew for this time stops. Others wait longer before they take over.
+/// The leader stops if it can't renew the Lease for this time. Other replicas wait longer before they take over.
 const GIVE_UP: Duration = Duration::from_secs(10);
 const EXPIRY: Duration = Duration::from_secs(15);
 
@@ -21,7 +21,7 @@ const EXPIRY: Duration = Duration::from_secs(15);
 pub struct Candidate {
     api: Api<Lease>,
     identity: String,
-    /// The version of the Lease that was read last, and since when it has that version.
+    /// The Lease's last observed resource version, and when this replica first saw that version.
     unchanged: (Option<String>, Instant),
 }
 
@@ -32,14 +32,14 @@ impl Candidate {
         Self { api: Api::default_namespaced(client), identity, unchanged: (None, Instant::now()) }
     }
 
-    /// Waits until this replica has the Lease.
+    /// Waits until this replica holds the Lease.
     pub async fn win(&mut self) {
         while timeout(PERIOD * 2, self.claim()).await != Ok(true) {
             sleep(PERIOD).await;
         }
     }
 
-    /// Renews the Lease. Returns when that has failed for too long; the replica must stop acting then.
+    /// Keeps renewing the Lease. Returns when renewal has failed for too long; this replica must then stop reconciling.
     pub async fn hold(&mut self) {
         let mut renewed = Instant::now();
         loop {
@@ -53,7 +53,7 @@ impl Candidate {
         }
     }
 
-    /// Lets the next replica take over at once.
+    /// Releases the Lease, so that another replica can take over immediately.
     pub async fn release(self) {
         let release = async {
             let mut lease = self.api.get(NAME).await?;
@@ -90,7 +90,7 @@ impl Candidate {
         if other.is_some() && self.unchanged.1.elapsed() < EXPIRY {
             return Ok(false);
         }
-        // The version in the metadata makes it fail if another replica was quicker.
+        // The resource version in the metadata makes the update fail if another replica wrote the Lease first.
         self.api.replace(NAME, &PostParams::default(), &Lease { metadata, spec }).await.map(|_| true)
     }
 }

@@ -1,7 +1,8 @@
 //! The Kubernetes operator: it runs a cluster for each resource of the kind `MyKeyStore`.
 //!
-//! Each pass reads Kubernetes and the nodes ([`seen`]), asks the pure function [`decide::next`], and carries out its
-//! actions. The operator keeps nothing between passes, so it may be killed at any moment.
+//! Each reconcile pass reads the state of Kubernetes and the nodes ([`seen`]), calls the pure function
+//! [`decide::next`], and executes the resulting actions. The operator keeps no state between passes, so it may be
+//! killed at any moment.
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 

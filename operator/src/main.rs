@@ -37,7 +37,7 @@ struct Arguments {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let Arguments { namespaces, default_image, fs_group, listen, identity, log_level } = Arguments::parse();
-    // The spans of kube would make each line three times as long.
+    // The tracing spans of kube would make each log line three times as long.
     let filter = EnvFilter::try_new(format!("kube_runtime=warn,{log_level}")).context("can't use --log-level")?;
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).init();
     let mut terminate = signal(SignalKind::terminate())?;

@@ -12,12 +12,12 @@ use tokio::net::TcpListener;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// Clones count together.
+/// The operator's Prometheus metrics. Clones share their counters.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// 1 while this process has the lease.
     pub leads: Gauge,
-    /// By their phase.
+    /// Reconcile passes, by the phase that they found.
     pub(crate) passes: Family<[(&'static str, String); 1], Counter>,
     pub(crate) actions: Counter,
     pub(crate) errors: Counter,

@@ -4,14 +4,15 @@ use crate::resource::Number;
 use crate::seen::{Secret, Stage};
 use serde_json::{Value, json};
 
-/// Labels with the name of the store, and with the number of the node.
+/// The label with the name of the store.
 pub(crate) const STORE: &str = "cache.andrewdelph.com/store";
+/// The label with the number of the node.
 pub(crate) const NODE: &str = "cache.andrewdelph.com/node";
 /// The label of a volume with its [`Stage`].
 pub(crate) const STAGE: &str = "cache.andrewdelph.com/stage";
 /// The annotation of a `StatefulSet` and of its pod with their revision.
 pub(crate) const REVISION: &str = "cache.andrewdelph.com/revision";
-/// The annotation of the Secret with the key: see [`crate::seen::Seen::highest`].
+/// The annotation that stores [`crate::seen::Seen::highest`] on the Secret of the cluster key.
 pub(crate) const HIGHEST: &str = "cache.andrewdelph.com/highest-node";
 /// The user, and the role, for Prometheus.
 pub(crate) const MONITOR: &str = "monitor";
@@ -27,7 +28,7 @@ pub(crate) fn stage_word(stage: Stage) -> &'static str {
     STAGES[stage as usize].1
 }
 
-/// One store. A number of `None` stands for the store as a whole.
+/// Builds the object names and labels of one store. A node number of `None` means the store as a whole.
 #[derive(Clone, Debug)]
 pub(crate) struct Names {
     pub(crate) namespace: String,
@@ -35,7 +36,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// Of the Service, the volume and the `StatefulSet`.
+    /// The name that a node's Service, volume and `StatefulSet` share.
     pub(crate) fn object(&self, number: Option<Number>) -> String {
         number.map_or_else(|| self.store.clone(), |number| format!("{}-{number}", self.store))
     }
@@ -56,7 +57,7 @@ impl Names {
         format!("{}-{suffix}", self.store)
     }
 
-    /// Selects all objects of the store.
+    /// The label selector for all objects of the store.
     pub(crate) fn query(&self) -> String {
         format!("{STORE}={}", self.store)
     }

@@ -1,4 +1,4 @@
-//! What the operator asks the nodes, and what it tells them.
+//! Calls the nodes' admin API to read the cluster state and to request changes.
 
 use crate::decide::Wish;
 use crate::names::{CLIENT_PORT, MONITOR, Names};
@@ -15,10 +15,10 @@ use std::time::Duration;
 type Admin = AdminClient<Channel>;
 type Access = AccessClient<Channel>;
 
-/// A node that takes longer for all questions of a pass counts as silent.
+/// A node counts as unreachable if all its requests in one pass take longer than this.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// The node with the latest epoch log, and what it says.
+/// The cluster state as one node reports it, and a client for that node.
 pub(crate) struct Answer {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
@@ -26,7 +26,8 @@ pub(crate) struct Answer {
     applied: u64,
 }
 
-/// Asks all these nodes. Fails with the reason of the first one if none answers.
+/// Queries all `nodes`, and returns the report of the node that has applied the most of the epoch log. Without any
+/// report, fails with the first node's error if there is one.
 pub(crate) async fn ask_all(names: &Names, nodes: &[Number], tls: Option<ClientTls>) -> Result<Option<Answer>, String> {
     let credentials = tls.map_or_else(Credentials::default, |tls| Credentials::default().with_tls(tls));
     let ask = |number: &Number| {
@@ -53,7 +54,8 @@ pub(crate) async fn ask_all(names: &Names, nodes: &[Number], tls: Option<ClientT
     Ok(Some(latest))
 }
 
-/// `None`: the node has no cluster that has formed. The epoch is read first, so that no fact is older than it.
+/// Queries one node. Returns `None` if its cluster has not formed. The epoch is read first, so that no other field is
+/// older than the epoch.
 async fn ask(client: Client) -> Result<Option<Answer>, Error> {
     let status = client.status().await?;
     let warns = |code: &str| status.warning_details.iter().any(|warning| warning.code == code);

@@ -1,4 +1,5 @@
-//! The objects of a store. Those with data or keys have no owner, so they stay when the resource is deleted.
+//! Builds the Kubernetes objects of a store. Objects with data or keys have no owner reference, so they survive the
+//! deletion of the resource.
 
 use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, STAGE, stage_word};
 use crate::resource::{Number, Storage};
@@ -48,7 +49,8 @@ pub(crate) fn volume(names: &Names, number: Number, stage: Stage, storage: &Stor
     }})
 }
 
-/// One for each node: a `StatefulSet` of several would give the number of a node that has left to a new one.
+/// Each node has its own `StatefulSet`. With several replicas, a `StatefulSet` would reuse the number of a node that
+/// has left.
 pub(crate) fn stateful_set(names: &Names, number: Number, revision: &str, pod: &Value) -> Value {
     let mut metadata = metadata(names, Some(number));
     metadata["annotations"] = json!({ REVISION: revision });
@@ -62,7 +64,7 @@ pub(crate) fn stateful_set(names: &Names, number: Number, revision: &str, pod: &
     }})
 }
 
-/// The bytes of a quantity of storage, such as `10Gi` or `500M`.
+/// Parses a storage quantity, such as `10Gi` or `500M`, into bytes.
 pub(crate) fn bytes(quantity: &str) -> Option<f64> {
     const PREFIXES: [&str; 6] = ["k", "m", "g", "t", "p", "e"];
     let (number, unit) = quantity.split_at(quantity.trim_end_matches(char::is_alphabetic).len());

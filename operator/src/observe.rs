@@ -13,21 +13,21 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use std::collections::BTreeMap;
 
-/// Of the last lines that a container has printed.
+/// How much of the end of a failed container's output goes into the status.
 const REASON_CHARACTERS_MAX: usize = 600;
 
-/// What a pass has read.
+/// The state that one reconcile pass has read.
 pub(crate) struct Observed {
     pub(crate) seen: Seen,
     pub(crate) secrets: Secrets,
     pub(crate) sets: BTreeMap<Option<Number>, StatefulSet>,
-    /// Of the node whose answer is in `seen`.
+    /// A client for the node that reported `seen.cluster`.
     pub(crate) client: Option<mks_client::Client>,
-    /// Why no node has answered.
+    /// The error, if no node has reported the cluster state.
     pub(crate) silence: Option<String>,
 }
 
-/// The objects of a store by their node.
+/// Lists a store's objects of the kind `K`, by node number.
 async fn list<K: Object>(store: &Store) -> kube::Result<BTreeMap<Option<Number>, K>> {
     let all = store.api::<K>().list(&ListParams::default().labels(&store.names.query())).await?;
     let numbered = |object: K| (object.labels().get(NODE).and_then(|number| number.parse().ok()), object);
@@ -41,7 +41,8 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
         list::<PodDisruptionBudget>(store),
         list::<StatefulSet>(store),
     )?;
-    // After the sets: when one has the status of its latest template, its old pod is already being deleted.
+    // Pods are read after the `StatefulSet`s. Once a set has observed its latest template, its old pod is already being
+    // deleted.
     let pods = list::<core::Pod>(store).await?;
     let mut seen = Seen {
         invalid: settings::of(&store.resource.spec).err(),
@@ -77,7 +78,8 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
     Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, client, silence })
 }
 
-/// `None`: it is being deleted, or its disk is gone. A claim without a stage may have data.
+/// Returns `None` if the claim is being deleted or its disk is gone. A claim without a stage label may have data, so it
+/// counts as a member's.
 fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let word = claim.labels().get(STAGE).map(String::as_str);
@@ -111,7 +113,7 @@ fn health(status: &core::PodStatus) -> Health {
     containers.find_map(failure).map_or(if has_started { Health::Running } else { Health::Starting }, Health::Failing)
 }
 
-/// Why a container does not run, in the node's own words if it has printed some.
+/// Why a container does not run: the end of its output if there is any, or else the reason from Kubernetes.
 fn failure(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
     let waiting = state
@@ -129,7 +131,7 @@ fn failure(container: &ContainerStatus) -> Option<String> {
     Some(words.chars().skip(words.chars().count().saturating_sub(REASON_CHARACTERS_MAX)).collect())
 }
 
-/// `None` also if the operator may not read Kubernetes nodes.
+/// The zone of the pod's Kubernetes node. `None` if there is none, or if the operator may not read Kubernetes nodes.
 async fn zone(store: &Store, pod: &core::Pod) -> kube::Result<Option<String>> {
     let Some(name) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) else { return Ok(None) };
     match Api::<core::Node>::all(store.client.clone()).get_metadata_opt(name).await {

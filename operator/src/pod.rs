@@ -6,12 +6,12 @@ use crate::seen::{Secret, Seen};
 use crate::settings;
 use serde_json::{Value, json};
 
-/// Longer than kube-proxy takes to remove a pod from a Service.
+/// How long a stopping node keeps serving. It is longer than kube-proxy takes to remove a pod from a Service.
 const DRAIN_MS: u64 = 3_000;
 /// Owner and group may read.
 const SECRET_MODE: u32 = 0o440;
 
-/// What all pods of a store are made from.
+/// The inputs from which all pods of a store are built.
 #[derive(Debug)]
 pub(crate) struct Template<'a> {
     pub(crate) names: &'a Names,
@@ -21,7 +21,8 @@ pub(crate) struct Template<'a> {
 }
 
 impl Template<'_> {
-    /// A digest of what the user has said, and not of the template. So a new operator restarts no store.
+    /// A digest of the user's pod settings. It does not cover the generated template, so an operator upgrade restarts
+    /// no store.
     pub(crate) fn revision(&self) -> String {
         let Spec { security, config, resources, pod_template, restarted_at, .. } = self.spec;
         let mut said = json!([self.image, security, config, resources, pod_template, restarted_at]);
@@ -62,7 +63,7 @@ impl Template<'_> {
         pod
     }
 
-    /// There is no liveness probe: a node that can't go on ends by itself, and a slow one must not be killed.
+    /// There is no liveness probe: a node exits on a fatal error, and a slow node must not be killed.
     fn container(&self, number: Number, seen: &Seen) -> Value {
         json!({
             "name": "mks",
@@ -118,7 +119,7 @@ impl Template<'_> {
             own.push(("security.users", "true".into()));
             variables.push(("MKS_CA".into(), "/etc/mks/ca.crt".into()));
         }
-        // A spec whose settings can't be used leads to no action.
+        // The error can be ignored: with invalid settings, the operator creates and updates no pod.
         let users = settings::of(spec).unwrap_or_default();
         own.retain(|(setting, _)| users.iter().all(|(theirs, _)| theirs != setting));
         let all = own.into_iter().map(|(setting, value)| (setting.to_owned(), value)).chain(users);
@@ -127,7 +128,7 @@ impl Template<'_> {
     }
 }
 
-/// Merges objects by their keys, and lists of named objects by their names. All else is replaced.
+/// Merges `overlay` into `base`: objects by key, and lists of named objects by name. Any other value is replaced.
 fn merge(base: &mut Value, overlay: &Value) {
     match (base, overlay) {
         (Value::Object(base), Value::Object(overlay)) => {
@@ -156,7 +157,7 @@ mod tests {
         look(Template { names: &names, spec: &spec, image: "mks:1", fs_group: None })
     }
 
-    /// Another digest would restart all stores at an upgrade of the operator.
+    /// A changed digest would restart all stores when the operator is upgraded.
     #[test]
     fn the_revision_never_changes_and_ignores_what_needs_no_restart() {
         let revision = |spec| with(spec, |template| template.revision());

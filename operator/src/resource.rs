@@ -12,11 +12,10 @@ pub type Number = u64;
 /// A cluster of nodes.
 #[derive(Clone, Debug, Deserialize)]
 pub struct MyKeyStore {
-    /// Name, namespace and generation.
     pub metadata: ObjectMeta,
-    /// What the user wants.
+    /// The desired state.
     pub spec: Spec,
-    /// What the operator has reported last.
+    /// The state that the operator reported last.
     #[serde(default)]
     pub status: Status,
 }
@@ -42,31 +41,31 @@ impl Metadata for MyKeyStore {
     }
 }
 
-/// The API server fills in the defaults of the schema.
+/// The desired state of a store. The API server fills in the defaults of the schema.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Spec {
     /// The number of nodes.
     pub size: usize,
-    /// `None`: the image in the status, or else that of the operator's release.
+    /// The image of the nodes. With `None`, the image in the status applies, or else the operator's default.
     pub image: Option<String>,
     /// The volume of each node.
     pub storage: Storage,
-    /// Who provides certificates.
+    /// Whether the store uses TLS, and whether the operator or the user provides the certificates.
     pub security: Security,
     /// Settings of the nodes, by section and name.
     pub config: BTreeMap<String, BTreeMap<String, Value>>,
     /// Requests and limits of the container.
     pub resources: Option<Value>,
-    /// Is merged into the template of each pod.
+    /// An overlay that is merged into the template of each pod.
     pub pod_template: Option<Value>,
-    /// Any change of it restarts the nodes.
+    /// Any change of this text restarts the nodes.
     pub restarted_at: Option<String>,
-    /// Nodes that are replaced once they are down.
+    /// Nodes that the operator replaces once they are down.
     pub lost: BTreeSet<Number>,
-    /// The operator changes nothing.
+    /// While true, the operator changes nothing.
     pub paused: bool,
-    /// All pods stop, and the volumes stay.
+    /// While true, all pods are stopped. The volumes stay.
     pub suspended: bool,
 }
 
@@ -76,7 +75,7 @@ pub struct Spec {
 pub struct Storage {
     /// A quantity, such as `10Gi`.
     pub size: String,
-    /// For new volumes. `None`: the default class.
+    /// The storage class of new volumes. `None` selects the default class.
     pub class_name: Option<String>,
 }
 
@@ -92,25 +91,25 @@ pub enum Security {
     External,
 }
 
-/// Fields are written as they are, so that a merge patch removes those that are gone.
+/// The status of a store. `None` is serialized as null, so that a merge patch removes the field.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
-    /// The generation of the resource that this describes.
+    /// The generation of the resource that this status describes.
     pub observed_generation: Option<i64>,
-    /// See [`crate::decide::Phase`].
+    /// The name of a [`crate::decide::Phase`].
     pub phase: String,
     /// What the operator does or waits for, or what the user must do.
     pub message: String,
     /// The id of the cluster, once it has formed.
     pub cluster: Option<String>,
-    /// The image that the nodes run or get.
+    /// The image that the nodes run, or are being updated to.
     pub image: Option<String>,
     /// The numbers of the nodes that have a pod.
     pub nodes: Vec<Number>,
-    /// Their count, for the scale subresource.
+    /// The number of nodes that have a pod, for the scale subresource.
     pub size: usize,
-    /// Those of them that are ready.
+    /// The number of pods that are ready.
     pub ready: usize,
     /// The label selector of the pods.
     pub selector: String,

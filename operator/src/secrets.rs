@@ -22,7 +22,8 @@ const YEAR: Duration = Duration::from_secs(365 * 86_400);
 const CA_YEARS: u32 = 10;
 const FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 
-/// The Secrets of a store as a pass has read them. `mks-tls` reads files, so they are in a private directory too.
+/// The Secrets of a store, as one pass has read them. They are also written to a private directory, because `mks-tls`
+/// reads files.
 pub(crate) struct Secrets {
     found: BTreeMap<Secret, core::Secret>,
     home: TempDir,
@@ -30,7 +31,7 @@ pub(crate) struct Secrets {
 }
 
 impl Secrets {
-    /// Reads them by name, so the operator needs no right to list Secrets.
+    /// Reads the Secrets by name, so that the operator needs no permission to list Secrets.
     pub(crate) async fn read(store: &Store, nodes: impl Iterator<Item = Number>) -> anyhow::Result<Self> {
         let (security, mut wanted) = (store.resource.spec.security, vec![Secret::Key]);
         if security != Security::None {
@@ -82,7 +83,8 @@ impl Secrets {
             .collect()
     }
 
-    /// A certificate is renewed when a third of its time is left. Nodes warn only much later.
+    /// Whether a certificate has the current CA and over a third of its lifetime left. Nodes warn of expiry only much
+    /// later. `None` if the certificate can't be read.
     fn is_good(&self, secret: Secret) -> Option<bool> {
         let certificate = read_certificates(&self.path(secret, "tls.crt")).ok()?.swap_remove(0);
         let renew_at_s = certificate.not_after_s - certificate.not_after_s.checked_sub(certificate.not_before_s)? / 3;
@@ -90,7 +92,8 @@ impl Secrets {
         Some(has_ca && UNIX_EPOCH.elapsed().ok()?.as_secs() < renew_at_s)
     }
 
-    /// How the operator calls the nodes. `None`: the store has no TLS, or no such Secret yet.
+    /// The TLS settings with which the operator calls the nodes as `admin`. `None` if the store has no TLS, or no admin
+    /// Secret yet.
     pub(crate) fn admin(&self) -> Option<Result<ClientTls, mks_tls::Error>> {
         let tls = || ClientTls::new(self.path(Secret::Admin, "ca.crt"), Some(self.identity(Secret::Admin)));
         self.found.contains_key(&Secret::Admin).then(tls)

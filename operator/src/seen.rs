@@ -1,23 +1,23 @@
-//! All that a decision depends on, besides the spec. Each pass reads the objects from the API server, and never from a
-//! cache. The answer of the nodes may be out of date.
+//! The observed state of a store: all inputs of a decision except the spec. Each pass reads the objects from the API
+//! server, never from a cache. The cluster state that the nodes report may be stale.
 
 use crate::resource::Number;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One store, as a pass has found it.
+/// The state of one store, as a reconcile pass observed it.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Why the spec can't be used.
+    /// Why the spec is invalid, if it is.
     pub invalid: Option<String>,
-    /// The digest of all that the user says about pods.
+    /// The digest of the user's pod settings. A pod with another revision is outdated.
     pub revision: String,
     /// The id of the cluster in the status.
     pub cluster_id: Option<String>,
     /// The Secrets that exist.
     pub secrets: BTreeMap<Secret, Freshness>,
-    /// No node with a higher number has ever started.
+    /// The highest number of any node that has ever started.
     pub highest: Number,
-    /// The Services that exist: those of nodes, and `None` for that of clients.
+    /// The Services that exist, by node number. `None` is the Service for clients.
     pub services: BTreeSet<Option<Number>>,
     /// Whether the `PodDisruptionBudget` exists.
     pub has_budget: bool,
@@ -27,7 +27,7 @@ pub struct Seen {
     pub vanishing: BTreeSet<Number>,
     /// The `StatefulSet` of each node.
     pub pods: BTreeMap<Number, Pod>,
-    /// `None`: no node answers, or the cluster has not formed.
+    /// The cluster state. `None` if no node responds, or the cluster has not formed.
     pub cluster: Option<Cluster>,
 }
 
@@ -49,53 +49,53 @@ pub enum Secret {
 /// Whether a certificate must be renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// It is good, or not the operator's to renew.
+    /// The certificate needs no renewal, or the operator does not manage it.
     Fresh,
-    /// It expires soon, or its CA was renewed.
+    /// The certificate expires soon, or its CA was renewed.
     Due,
 }
 
-/// A `PersistentVolumeClaim`. It outlives the resource, so it records how far its node has come.
+/// A `PersistentVolumeClaim`. The claim outlives the resource, so it stores the lifecycle stage of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// From its annotation.
+    /// The stage in the claim's label.
     pub stage: Stage,
-    /// It requests less than `storage.size`.
+    /// Whether the claim requests less than `storage.size`.
     pub is_small: bool,
 }
 
-/// The stages of a volume, in their order.
+/// The lifecycle stages of a volume, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// It is for a cluster that is not founded yet, and no pod has used it.
+    /// The volume is for a cluster that is not bootstrapped yet. No pod has used it.
     Prepared,
-    /// Its node may have joined, and has no data.
+    /// The volume's node may have joined, but has no data.
     New,
-    /// It may have data of the cluster.
+    /// The volume may have data of the cluster.
     Member,
-    /// Its node never starts again.
+    /// The volume's node never starts again.
     Retired,
 }
 
 /// The `StatefulSet` of one node, with its one pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pod {
-    /// That of the `StatefulSet`: see [`Seen::revision`].
+    /// The [`Seen::revision`] that the `StatefulSet` was last updated to.
     pub revision: String,
-    /// Of the pod with that revision.
+    /// The health of the pod that has the `StatefulSet`'s revision.
     pub health: Health,
-    /// The zone of its Kubernetes node, if that is known and the member has none.
+    /// The zone of the pod's Kubernetes node. It is read only for a member that has no zone yet.
     pub zone: Option<String>,
 }
 
-/// How far a pod has come.
+/// The state of a node's pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It is being created or replaced.
+    /// The pod is being created or replaced.
     Starting,
-    /// It has no Kubernetes node, for this reason.
+    /// The pod can't be scheduled, for the given reason.
     Pending(String),
-    /// Its container can't start or has ended, for this reason.
+    /// A container can't start or has exited, for the given reason.
     Failing(String),
     /// The node runs, and is not ready.
     Running,
@@ -106,49 +106,46 @@ pub enum Health {
 /// The cluster, as the node with the latest epoch log reports it.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
-    /// 32 hex digits.
+    /// The cluster id, as 32 hex digits.
     pub id: String,
-    /// A change of the members is refused if the epoch is no longer this one.
+    /// The observed epoch. The cluster rejects the operator's membership changes once its epoch differs.
     pub epoch: u64,
     /// The leader of the epoch log.
     pub leader: Option<Number>,
-    /// All members.
     pub members: BTreeMap<Number, Member>,
     /// Nodes that have left or were replaced.
     pub removed: BTreeSet<Number>,
-    /// What a change of the members waits for.
+    /// What the membership change in progress waits for, if there is one.
     pub moving: Option<String>,
     /// The largest N of a keyspace.
     pub copies: usize,
-    /// Each member has answered, reaches all others, and keeps no hints.
+    /// Whether every member has responded, reaches all other members, and has no pending hints or repairs.
     pub is_calm: bool,
-    /// Each partition has a quorum.
+    /// Whether every partition has a quorum.
     pub serves: bool,
-    /// The cluster has users, and `monitor` is not among them.
+    /// Whether the store uses TLS, and has no user `monitor` yet.
     pub lacks_monitor: bool,
 }
 
-/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// What the epoch log says.
+    /// The member's state in the epoch log.
     pub standing: Standing,
-    /// It answers gossip.
+    /// Whether the member responds to gossip.
     pub is_alive: bool,
-    /// Whether it has a zone.
     pub has_zone: bool,
 }
 
-/// See `Standing` in admin.proto.
+/// The state of a member in the epoch log. It mirrors the enum Standing of admin.proto.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It owns nothing yet.
+    /// The member owns no partitions yet.
     Joining,
-    /// It owns its share.
+    /// The member owns its share of the partitions.
     Up,
-    /// It hands over its data.
+    /// The member is handing over its data.
     Leaving,
-    /// It was declared dead.
+    /// The member was declared dead.
     Dead,
 }
 
@@ -172,7 +169,7 @@ impl Seen {
 }
 
 impl Cluster {
-    /// The members with this standing, in the order of their numbers.
+    /// The members in the given state, in ascending order.
     #[must_use]
     pub fn with(&self, standing: Standing) -> Vec<Number> {
         self.members.iter().filter(|(_, member)| member.standing == standing).map(|(number, _)| *number).collect()

@@ -4,7 +4,7 @@
 use crate::resource::Spec;
 use serde_json::Value;
 
-/// Settings, and beginnings of their names, that the operator depends on.
+/// Name prefixes of the settings that the operator controls. `spec.config` must not set them.
 const RESERVED: [&str; 14] = [
     "node.id",
     "node.data_dir",
@@ -27,7 +27,8 @@ pub(crate) fn variable(setting: &str) -> String {
     format!("MKS_{}", setting.replace('.', "__").to_uppercase())
 }
 
-/// The settings of the spec with their values in TOML, or why one can't be used. Nodes check names and types.
+/// Returns the settings of the spec with their values as TOML, or the reason why a setting is invalid. The nodes check
+/// names and types.
 pub(crate) fn of(spec: &Spec) -> Result<Vec<(String, String)>, String> {
     let sections = spec.config.iter();
     let all = sections
@@ -56,7 +57,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_stay_what_they_are_and_the_operator_keeps_its_own_settings() {
+    fn values_are_kept_and_reserved_settings_are_rejected() {
         assert_eq!(text("node.zone", &json!("1, $(HOME)")).unwrap(), r#""1, $$(HOME)""#);
         let chain = json!(["compress", { "name": "encrypt", "secrets": { "key": "/k" } }]);
         assert_eq!(

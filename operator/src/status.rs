@@ -7,7 +7,7 @@ use crate::store::Store;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
-/// Work that ends with pods that have yet to start. They are no sign of trouble.
+/// Phases that end while pods are still starting. The status keeps such a phase instead of reporting `Degraded`.
 const STARTS_PODS: [Phase; 3] = [Phase::Forming, Phase::Restarting, Phase::Updating];
 
 pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {

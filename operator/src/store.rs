@@ -1,4 +1,4 @@
-//! One store during one pass, and its way to the API server.
+//! One store during a reconcile pass, with its client for the API server.
 
 use crate::names::Names;
 use crate::pod::Template;
@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 
-/// What the operator was started with.
+/// Defaults from the operator's command line.
 #[derive(Clone, Debug)]
 pub struct Defaults {
     /// The image of a new store that names none.
@@ -52,13 +52,13 @@ impl Store {
         Api::namespaced(self.client.clone(), &self.names.namespace)
     }
 
-    /// The same object, which Kubernetes deletes with the resource.
+    /// Adds an owner reference to `object`, so that Kubernetes deletes the object with the resource.
     pub(crate) fn owned(&self, mut object: Value) -> Value {
         object["metadata"]["ownerReferences"] = json!([self.resource.controller_owner_ref(&())]);
         object
     }
 
-    /// Fails if an object has that name, so the operator never takes over one of its user.
+    /// Creates an object. Fails if the name is taken, so the operator never takes over an object of the user.
     pub(crate) async fn create<K: Object + Serialize>(&self, object: Value) -> anyhow::Result<()> {
         self.api::<K>().create(&PostParams::default(), &serde_json::from_value(object)?).await?;
         Ok(())

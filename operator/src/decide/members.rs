@@ -1,16 +1,17 @@
-//! Rules that change the members. Each change names the epoch that it was decided in, so the cluster refuses one that
-//! rests on an old answer.
+//! Rules for membership changes. Each change carries the epoch that the operator observed, so the cluster rejects a
+//! change that is based on stale state.
 
 use super::restarts::failing;
 use super::{Action, Decision, Phase, Wish, nodes};
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Cluster, Health, Member, Seen, Stage, Standing};
 
-/// What one request may have.
+/// The maximum number of membership changes in one request.
 const WISHES_MAX: usize = 64;
 
+/// Replaces a lost member with a new node, or removes the member if it is joining or leaving.
 pub(super) fn replace(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
-    // A new node may join just while it is given up.
+    // A new node can join just as the operator retires its volume. That member must be removed too.
     let is_given_up = |number: &Number| seen.volumes.get(number).is_some_and(|volume| volume.stage == Stage::Retired);
     let is_lost = |(number, member): &(&Number, &Member)| {
         spec.lost.contains(number) || is_given_up(number) && !member.is_alive && member.standing != Standing::Up
@@ -45,7 +46,7 @@ pub(super) fn await_moves(_: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decis
     cluster.moving.clone().or(departs).map(|message| Phase::Moving.says(message))
 }
 
-/// Gives up new nodes that are no longer wanted. They have no data.
+/// Retires new nodes that the spec no longer needs. These nodes have no data.
 pub(super) fn cancel(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let wanted = spec.size.saturating_sub(cluster.with(Standing::Up).len());
     let kept: Vec<_> = coming(spec, seen, cluster).into_iter().take(wanted).collect();
@@ -62,7 +63,7 @@ pub(super) fn cancel(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Deci
     Phase::Scaling.does(message, actions.chain(change(cluster, joined.map(wish))))
 }
 
-/// All new nodes are accepted in one change, with their zones, so that data moves once.
+/// Accepts all new nodes in one change, together with their zones, so that data moves only once.
 pub(super) fn accept(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let (spares, coming) = (spares(spec, seen, cluster), coming(spec, seen, cluster));
     if cluster.with(Standing::Up).len() + coming.len() < spec.size {
@@ -87,7 +88,8 @@ pub(super) fn grow(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decisi
     Phase::Scaling.does(format!("creating {}", nodes(&numbers)), created)
 }
 
-/// A member that is down could not hand over its data.
+/// Makes the members with the highest numbers leave. All members must be alive, because a member that is down can't
+/// hand over its data.
 pub(super) fn shrink(spec: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decision> {
     let up = cluster.with(Standing::Up);
     let can = spec.size >= cluster.copies && cluster.members.values().all(|member| member.is_alive);
@@ -96,7 +98,7 @@ pub(super) fn shrink(spec: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decisio
         .does(format!("removing {}", nodes(surplus)), change(cluster, surplus.iter().copied().map(Wish::Leave)))
 }
 
-/// What is left to say, or to do at leisure.
+/// The last rule: reports members that are down or a refused scale-down, or else adds the user `monitor`.
 pub(super) fn finish(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let is_ready = |number: &Number| seen.pods.get(number).is_some_and(|pod| pod.health == Health::Ready);
     let down = cluster.members.iter().filter(|(number, member)| !member.is_alive || !is_ready(number));
@@ -121,20 +123,20 @@ fn change(cluster: &Cluster, wishes: impl IntoIterator<Item = Wish>) -> Option<A
     (!wishes.is_empty()).then_some(Action::Change(wishes, cluster.epoch))
 }
 
-/// A zone is set once, so a pod that moves to another Kubernetes node moves no data.
+/// Requests a zone for a member that has none. A zone is set only once, so rescheduling a pod moves no data.
 fn place(seen: &Seen, cluster: &Cluster, number: Number) -> Option<Wish> {
     let zone = seen.pods.get(&number)?.zone.clone().filter(|_| !cluster.members[&number].has_zone)?;
     Some(Wish::Place(number, zone))
 }
 
-/// New nodes that own nothing yet.
+/// New nodes that own no partitions yet.
 fn coming(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
     let owns_nothing =
         |number: &Number| cluster.members.get(number).is_none_or(|member| member.standing == Standing::Joining);
     seen.nodes().filter(|number| !spec.lost.contains(number)).filter(owns_nothing).collect()
 }
 
-/// Those of them that have joined, and are up.
+/// New nodes that have joined and are ready, but own no partitions yet.
 fn spares(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
     let is_up = |number: &Number| {
         cluster.members.get(number).is_some_and(|member| member.is_alive)
@@ -147,7 +149,7 @@ fn await_join(phase: Phase, seen: &Seen, late: &[Number]) -> Decision {
     failing(seen).unwrap_or_else(|| phase.says(format!("waiting for {} to join", nodes(late))))
 }
 
-/// A number above all that this store has ever had.
+/// A node number that is higher than any that this store has used.
 fn fresh(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Number {
     let in_kubernetes =
         seen.volumes.keys().chain(&seen.vanishing).chain(seen.pods.keys()).chain(seen.services.iter().flatten());

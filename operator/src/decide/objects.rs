@@ -4,7 +4,7 @@ use super::{Action, Decision, Phase, nodes};
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Freshness, Secret, Seen, Stage, Standing};
 
-/// With fewer nodes, a budget of one would not protect a quorum.
+/// With fewer nodes, a disruption budget of one pod would not protect a quorum.
 const BUDGET_NODES_MIN: usize = 3;
 
 pub(super) fn pause(spec: &Spec, seen: &Seen) -> Option<Decision> {
@@ -20,7 +20,9 @@ pub(super) fn suspend(spec: &Spec, seen: &Seen) -> Option<Decision> {
         .then(|| Decision { actions, ..Phase::Suspended.says("all nodes are stopped, and their volumes stay") })
 }
 
-/// With a new key or CA, restarted nodes could not reach the others, and node 1 might found a second cluster.
+/// Creates the cluster key and the CA for a new store, and reports their loss for an existing store.
+///
+/// With a new key or CA, restarted nodes could not reach the others, and node 1 might bootstrap a second cluster.
 pub(super) fn keep_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let needed = [Some((Secret::Key, "key")), (spec.security == Security::Managed).then_some((Secret::Ca, "ca"))];
     let (secret, suffix) = needed.into_iter().flatten().find(|(secret, _)| !seen.secrets.contains_key(secret))?;
@@ -31,6 +33,7 @@ pub(super) fn keep_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
     Phase::Forming.does("creating the keys", [Action::Issue(secret)])
 }
 
+/// Reports that all volumes with data are gone, or that the nodes belong to another cluster.
 pub(super) fn keep_data(_: &Spec, seen: &Seen) -> Option<Decision> {
     let again = "To begin with an empty store, delete this resource and all its volumes, then apply it again";
     if let (Some(ours), Some(cluster)) = (&seen.cluster_id, &seen.cluster)
@@ -44,7 +47,8 @@ pub(super) fn keep_data(_: &Spec, seen: &Seen) -> Option<Decision> {
     has_none.then(|| Phase::DataLost.says(format!("all volumes with data are gone. Restore them. {again}")))
 }
 
-/// All volumes exist before one is used. So a missing volume beside a used one is lost, and is never created again.
+/// Creates all volumes of a new store before any node starts. Once a volume is in use, a missing volume therefore
+/// counts as lost, and is never created again.
 pub(super) fn found(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let missing = (1..=spec.size as Number).filter(|number| !seen.was_founded() && !seen.volumes.contains_key(number));
     let created = missing.map(|number| Action::CreateVolume(number, Stage::Prepared));
@@ -52,7 +56,8 @@ pub(super) fn found(spec: &Spec, seen: &Seen) -> Option<Decision> {
     Phase::Forming.does("creating the volumes", created).or_else(|| Phase::Forming.does("creating the nodes", marked))
 }
 
-/// The mark comes first: without it, the node would be started again while no other node answers.
+/// Stops nodes that have left the cluster. The volume is marked as retired first. Otherwise the operator would start
+/// the node again while no other node responds.
 pub(super) fn retire(_: &Spec, seen: &Seen) -> Option<Decision> {
     let is_removed = |number: &Number| seen.cluster.as_ref().is_some_and(|cluster| cluster.removed.contains(number));
     let is_over = |number: &Number| match seen.volumes.get(number) {
@@ -65,13 +70,14 @@ pub(super) fn retire(_: &Spec, seen: &Seen) -> Option<Decision> {
     Phase::Scaling.does("stopping nodes that have left; their volumes stay", marked.chain(stopped).chain(unnamed))
 }
 
-/// It goes on while a store waits for its user.
+/// Renews a certificate that is due, even while a lost disk or a missing certificate waits for the user.
 pub(super) fn renew(_: &Spec, seen: &Seen) -> Option<Decision> {
     let (secret, _) = seen.secrets.iter().find(|(_, freshness)| **freshness == Freshness::Due)?;
     Phase::Updating.does("renewing certificates", [Action::Issue(*secret)])
 }
 
-/// An empty volume under an old number would not be admitted, and only the user knows whether the disk can come back.
+/// Reports lost volumes, and does not create them again. The cluster would reject an empty node with an old number, and
+/// only the user knows whether the disk can be restored.
 pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let members = seen.cluster.iter().flat_map(|cluster| &cluster.members);
     let holders = members.filter(|(_, member)| member.standing != Standing::Dead).map(|(number, _)| number);
@@ -87,7 +93,8 @@ pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
     (!lost.is_empty()).then(|| Phase::DiskLost.says(message))
 }
 
-/// Services come before pods, so no node asks DNS for a name that does not exist yet.
+/// Creates missing certificates, Services, the disruption budget and pods. Services come before pods, so that no node
+/// looks up a DNS name that does not exist yet.
 pub(super) fn complete(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
     let users = [Some(Secret::Admin), (spec.security == Security::Managed).then_some(Secret::Monitor)];

@@ -1,11 +1,13 @@
-//! Rules that give pods a new template. A node that serves is restarted only while all others serve.
+//! Rules for rolling restarts with a new pod template. A node that serves restarts only while all other nodes serve.
 
 use super::{Action, Decision, Phase};
 use crate::resource::{Number, Spec};
 use crate::seen::{Cluster, Health, Pod, Seen};
 
-/// A node that does not serve gets the new template at once, or a corrected typo would never reach it. But the typo may
-/// be in the new template. So a node that may come back keeps its own until all pods with the new one run.
+/// Updates the template of a node that does not serve, so that a corrected setting reaches the node.
+///
+/// A failing node is updated immediately. The new template may itself be broken, so a node that may still recover waits
+/// until all updated pods run.
 pub(super) fn repair(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let mut updated = wanted(spec, seen).filter(|(_, pod)| pod.revision == seen.revision);
     let is_safe = updated.all(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
@@ -15,7 +17,7 @@ pub(super) fn repair(spec: &Spec, seen: &Seen) -> Option<Decision> {
     Phase::Restarting.does(format!("updating node {number}, which does not serve"), [Action::Restart(number)])
 }
 
-/// The leader of the epoch log is last, so a rollout causes one election.
+/// Restarts the next outdated node. The leader of the epoch log restarts last, so a rollout causes only one election.
 pub(super) fn roll(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let (number, _) = outdated(spec, seen).max_by_key(|(number, _)| (cluster.leader != Some(*number), *number))?;
     let all_serve = wanted(spec, seen).all(|(_, pod)| pod.health == Health::Ready);
@@ -26,7 +28,7 @@ pub(super) fn roll(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decisi
     Phase::Restarting.does(format!("restarting node {number}"), [Action::Restart(number)])
 }
 
-/// The reason of the first pod that can't start.
+/// Reports the first pod that can't start, with the reason.
 pub(super) fn failing(seen: &Seen) -> Option<Decision> {
     seen.pods.iter().find_map(|(number, pod)| match &pod.health {
         Health::Pending(reason) | Health::Failing(reason) if seen.volumes.contains_key(number) => {

@@ -15,7 +15,7 @@ struct Case {
 }
 
 impl Case {
-    /// A store of this size with nothing to do.
+    /// A healthy store with `size` nodes that matches its spec.
     fn of(size: Number) -> Self {
         let cluster = Cluster {
             id: "ours".into(),
@@ -75,7 +75,7 @@ fn change(wishes: &[Wish]) -> Action {
 }
 
 #[test]
-fn a_store_as_wanted_is_available() {
+fn a_store_that_matches_its_spec_is_available() {
     Case::of(3).gives(Phase::Available, &[]);
 }
 
@@ -110,7 +110,7 @@ fn keys_are_made_only_for_a_store_without_data() {
 }
 
 #[test]
-fn no_second_cluster_is_founded_or_taken_for_the_first() {
+fn a_second_cluster_is_neither_bootstrapped_nor_adopted() {
     let mut case = Case::of(3);
     case.cluster().id = "another".into();
     case.gives(Phase::DataLost, &[]);
@@ -181,7 +181,7 @@ fn small_volumes_are_expanded() {
 }
 
 #[test]
-fn a_typo_stays_on_one_node_and_its_correction_gets_there() {
+fn a_bad_config_stops_at_one_node_and_its_correction_reaches_that_node() {
     let mut case = Case::of(3);
     case.seen.revision = "typo".into();
     *case.pod(3) = Pod { revision: "typo".into(), health: Health::Failing("unknown field".into()), zone: None };
@@ -224,7 +224,7 @@ fn a_move_ends_before_the_next_change() {
 }
 
 #[test]
-fn new_nodes_that_are_no_longer_wanted_go() {
+fn new_nodes_that_are_no_longer_needed_are_removed() {
     let mut case = Case::of(3);
     case.add(4, Stage::New, Some(Standing::Joining));
     case.add(5, Stage::New, None);
@@ -232,7 +232,7 @@ fn new_nodes_that_are_no_longer_wanted_go() {
 }
 
 #[test]
-fn a_member_that_an_old_answer_lacks_is_left_alone() {
+fn a_member_missing_from_a_stale_report_is_not_removed() {
     let mut case = Case::of(3);
     case.add(4, Stage::Member, None);
     case.gives(Phase::Scaling, &[]);

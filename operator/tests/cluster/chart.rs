@@ -1,4 +1,4 @@
-//! The chart, and what the API server refuses by its schema.
+//! Tests of the Helm chart, and of the specs that the CRD's schema rejects.
 
 use crate::harness::{Store, shell};
 

@@ -4,7 +4,7 @@ use crate::harness::{Store, shell};
 use crate::writer::{OUTAGE, RETRIES, Writer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deleted_volume_is_reported_and_its_node_is_replaced_when_the_user_says_so() {
+async fn a_deleted_volume_is_reported_and_its_node_is_replaced_once_marked_lost() {
     let store = Store::within("lost").await;
     store.apply("size: 3");
     store.reaches("Available").await;

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-/// It only turns a hang into a failure.
+/// The limit for each wait. It only turns a hang into a failure.
 const PATIENCE: Duration = Duration::from_secs(400);
 
 /// Runs a script at the root of the repository. Returns its output, or its errors.
@@ -40,12 +40,13 @@ pub(crate) fn install_operator() {
     });
 }
 
-/// Kubernetes starts the next one.
+/// Kills the operator's pods. Kubernetes starts new ones.
 pub(crate) fn kill_operator() {
     shell("kubectl -n mks-system delete pods --all --force --grace-period 0");
 }
 
-/// A store with the name `store`. Dropping it deletes its namespace, and shows what a failed test has left.
+/// A store named `store` in its own namespace. Dropping it deletes the namespace, and prints objects and logs if the
+/// test failed.
 pub(crate) struct Store {
     pub(crate) namespace: &'static str,
     client: kube::Client,
@@ -88,7 +89,7 @@ impl Store {
         Api::namespaced(self.client.clone(), self.namespace).list(&ListParams::default()).await.unwrap().items
     }
 
-    /// They change when a pod is replaced.
+    /// The UIDs of the pods. A pod that is replaced gets a new UID.
     pub(crate) async fn pod_ids(&self) -> BTreeSet<String> {
         self.pods().await.iter().filter_map(Pod::uid).collect()
     }
@@ -105,13 +106,13 @@ impl Store {
     pub(crate) async fn eventually(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
         let begun = Instant::now();
         while !holds().await {
-            assert!(begun.elapsed() < PATIENCE, "waited in vain for: {what}");
+            assert!(begun.elapsed() < PATIENCE, "timed out waiting for: {what}");
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         println!("{:4} s  {what}, after {} s", self.begun.elapsed().as_secs(), begun.elapsed().as_secs());
     }
 
-    /// Waits for a status of the present spec in this phase. Meanwhile this number of pods must be ready.
+    /// Waits until the status for the current spec has `phase`. At least `ready_min` pods must stay ready meanwhile.
     pub(crate) async fn reaches_with(&self, phase: &str, ready_min: usize) -> Status {
         let (stores, mut status) =
             (Api::<MyKeyStore>::namespaced(self.client.clone(), self.namespace), Status::default());

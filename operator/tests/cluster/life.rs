@@ -1,4 +1,4 @@
-//! What users do to a store: create, scale, change and delete it.
+//! The lifecycle of a store: create, scale, change and delete.
 
 use crate::harness::{Store, kill_operator, shell};
 use crate::writer::{OUTAGE, RETRIES, Writer};
@@ -64,7 +64,7 @@ async fn a_secure_store_restarts_one_node_at_a_time_and_a_typo_stops_at_the_firs
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_outlives_all_pods_and_the_resource_and_no_second_cluster_is_founded() {
+async fn data_survives_the_deletion_of_all_pods_and_of_the_resource() {
     let store = Store::within("durable").await;
     store.apply("size: 3");
     let cluster = store.reaches("Available").await.cluster;

@@ -1,4 +1,4 @@
-//! `docs/operations/kubernetes.md`, command by command.
+//! Runs the commands of `docs/operations/kubernetes.md`, and checks their output.
 
 use crate::harness::{install_operator, shell};
 
@@ -8,7 +8,7 @@ fn the_commands_of_the_manual_work_as_they_stand() {
     install_operator();
     let page = shell("cat docs/operations/kubernetes.md");
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
-    // A command goes on while its lines end with a backslash. Other lines are its output.
+    // A trailing backslash continues a command. The lines after a command are its expected output.
     for command in blocks.flat_map(|block| block.split("$ ").skip(1)).filter(|command| !command.starts_with("./dev")) {
         let command = command.replace("\\\n", "");
         let (command, expected) = command.split_once('\n').unwrap();

@@ -1,4 +1,4 @@
-//! A client that writes through the Service all the time, and in the end reads each write that was acknowledged.
+//! A client that writes continuously through the Service, and finally reads back every acknowledged write.
 
 use crate::harness::Store;
 use mks_client::{Client, ClientTls, Credentials, Identity, get_request, key, put_request};
@@ -9,16 +9,16 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a request is sent again while a quorum of nodes runs.
+/// How long a request is retried in tests that keep a quorum of nodes running.
 pub(crate) const RETRIES: Duration = Duration::from_secs(30);
-/// The same for tests that stop all nodes.
+/// How long a request is retried in tests that stop all nodes.
 pub(crate) const OUTAGE: Duration = Duration::from_secs(400);
 
 pub(crate) struct Writer {
     client: Client,
     acknowledged: Arc<AtomicU64>,
     stops: Arc<AtomicBool>,
-    /// Ends with the longest time that a write took.
+    /// The task that writes. It returns the longest time that a write took.
     task: JoinHandle<Duration>,
     _files: TempDir,
 }
@@ -35,7 +35,7 @@ async fn patiently<T>(patience: Duration, request: impl AsyncFn() -> Result<T, m
 }
 
 impl Writer {
-    /// It uses the certificate of `admin` if the store has one.
+    /// Starts writing, with the certificate of `admin` if the store has one.
     pub(crate) fn start(store: &Store, patience: Duration) -> Self {
         let (files, mut credentials) = (TempDir::new().unwrap(), Credentials::default());
         if store.kubectl("get secrets").contains("store-admin") {
@@ -61,7 +61,7 @@ impl Writer {
             }
             longest
         };
-        // On a thread of its own, because kubectl blocks that of the test.
+        // The writer needs its own thread, because kubectl blocks the test's thread.
         let runtime = tokio::runtime::Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(write()));
         Self { client, acknowledged, stops, task, _files: files }
@@ -74,7 +74,7 @@ impl Writer {
         store.eventually("writes are acknowledged", has_written).await;
     }
 
-    /// Returns the number of writes.
+    /// Stops writing, and checks that every acknowledged write can be read. Returns the number of writes.
     pub(crate) async fn check(mut self) -> u64 {
         self.stops.store(true, Ordering::Relaxed);
         let (longest, count) = ((&mut self.task).await.unwrap(), self.acknowledged.load(Ordering::Relaxed));

@@ -1,4 +1,5 @@
-//! Random histories of faults and edits. [`World::act`] checks each action, and each history must end as its spec says.
+//! Runs all rules against random histories of faults and spec changes. [`World::act`] checks each action, and each
+//! history must converge to its spec.
 
 use super::world::{TYPO, World};
 use crate::decide::{Phase, next};
@@ -10,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 
 const HISTORIES: u64 = 10_000;
 const STEPS: usize = 100;
-/// Rounds without faults after which the operator must have finished.
+/// The operator must converge within this number of rounds without faults.
 const ROUNDS_MAX: usize = 200;
 
 /// A deliberate bug: it falsifies what the operator has read.
@@ -20,14 +21,14 @@ struct History {
     bug: Bug,
     world: World,
     random: ChaCha8Rng,
-    /// Earlier answers. A node that was cut off gives one of them.
+    /// Earlier reports of the cluster state. A node that was cut off returns one of these stale reports.
     answers: Vec<Cluster>,
     /// The node whose volume is gone, until it is replaced.
     lost: Option<Number>,
 }
 
 impl History {
-    /// One pass of the operator. With faults, it may get an old answer, and may be killed after any action.
+    /// One pass of the operator. With faults, the operator may get a stale report, and may be killed before any action.
     fn pass(&mut self, has_faults: bool) -> Phase {
         let mut cluster = self.world.answer();
         self.answers.extend(cluster.clone());
@@ -65,7 +66,7 @@ impl History {
             14..18 => world.objects.revision = (*["a", "b", "c", TYPO].choose(random).unwrap()).to_owned(),
             18 => world.apply_again(),
             19..22 => world.spec.suspended = random.random_ratio(1, 4),
-            // The store bears one lost disk at a time.
+            // The store tolerates one lost disk at a time.
             22..25 if self.lost.is_none_or(|number| !world.members.contains_key(&number)) => {
                 self.lost = world.members.keys().copied().choose(random);
                 if let Some(number) = self.lost {
@@ -78,7 +79,7 @@ impl History {
         }
     }
 
-    /// The user corrects what the status asks for, and no further fault comes.
+    /// Runs passes without faults until the store is available. The user fixes each problem that the status reports.
     fn settle(&mut self) {
         self.world.spec.suspended = false;
         self.world.objects.revision = "last".into();
@@ -91,7 +92,7 @@ impl History {
             }
         }
         let seen = Seen { cluster: self.world.answer(), ..self.world.objects.clone() };
-        panic!("no end: {:?}\n{:#?}", next(&self.world.spec, &seen), self.world);
+        panic!("the store did not converge: {:?}\n{:#?}", next(&self.world.spec, &seen), self.world);
     }
 }
 
@@ -113,14 +114,14 @@ fn run(seed: u64, bug: Bug) {
 }
 
 #[test]
-fn every_history_ends_without_harm() {
+fn every_history_converges_without_an_unsafe_action() {
     for seed in 0..HISTORIES {
         assert!(std::panic::catch_unwind(|| run(seed, |_, _| ())).is_ok(), "with the seed {seed}");
     }
 }
 
 #[test]
-fn each_guard_is_needed() {
+fn the_histories_catch_each_deliberate_bug() {
     let readiness: Bug = |seen, _| seen.pods.values_mut().for_each(|pod| pod.health = Health::Ready);
     let stages: Bug = |seen, _| {
         let members = seen.volumes.values_mut().filter(|volume| volume.stage == Stage::Member);

@@ -5,14 +5,14 @@ use crate::resource::{Number, Spec};
 use crate::seen::{Cluster, Freshness, Health, Member, Pod, Secret, Seen, Stage, Standing, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node with this revision ends at its start.
+/// A node with this revision exits at startup.
 pub(super) const TYPO: &str = "typo";
 const COPIES: usize = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
     pub(super) spec: Spec,
-    /// All that Kubernetes has. Its `cluster` stays empty.
+    /// The Kubernetes objects. The field `cluster` stays `None`.
     pub(super) objects: Seen,
     pub(super) members: BTreeMap<Number, Standing>,
     removed: BTreeSet<Number>,
@@ -45,7 +45,7 @@ impl World {
         self.members.iter().filter(move |(_, standing)| lives(**standing)).map(|(number, _)| *number)
     }
 
-    /// What a node would say now.
+    /// The cluster state that a node would report, or `None` if no owner runs.
     pub(super) fn answer(&self) -> Option<Cluster> {
         let first = self.owners().find(|number| self.runs(*number))?;
         let member = |(number, standing): (&Number, &Standing)| {
@@ -64,7 +64,7 @@ impl World {
         })
     }
 
-    /// One step of a pod, if it can make one.
+    /// Advances a pod to its next state, if possible.
     pub(super) fn advance_pod(&mut self, number: Number) {
         let Some(pod) = self.objects.pods.get(&number) else { return };
         let health = match &pod.health {
@@ -81,7 +81,7 @@ impl World {
         self.objects.pods.get_mut(&number).unwrap().health = health;
     }
 
-    /// The cluster forms, or a move ends, if all that are needed run.
+    /// Forms the cluster or completes a move, if all required nodes run.
     pub(super) fn advance_cluster(&mut self) {
         if self.members.is_empty() && !self.founders.is_empty() && self.founders.iter().all(|number| self.runs(*number))
         {
@@ -107,7 +107,7 @@ impl World {
         self.objects = Seen { revision, secrets, highest, volumes, ..Seen::default() };
     }
 
-    /// Carries out an action, and panics if it does harm. False: it was refused.
+    /// Executes an action, and panics if it is unsafe. Returns false if the action is rejected.
     pub(super) fn act(&mut self, action: &Action) -> bool {
         let objects = &mut self.objects;
         let pod = Pod { revision: objects.revision.clone(), health: Health::Starting, zone: None };
@@ -148,7 +148,7 @@ impl World {
             Action::Change(ref wishes, epoch) => {
                 return epoch == self.epoch && self.has_leader() && wishes.iter().all(|wish| self.grant(wish));
             }
-            Action::Expand(_) | Action::AddMonitor => unreachable!("no history asks for it"),
+            Action::Expand(_) | Action::AddMonitor => unreachable!("no history triggers this action"),
         }
         true
     }
