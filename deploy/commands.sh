@@ -16,7 +16,7 @@ cmd_release() {
   deploy/package "$(built_in release)/mks-operator" dist image
 }
 
-# The cluster key, the numbers of the nodes, and the files that are made from them.
+# The directory with the cluster key, the node numbers, and the generated config files.
 containers="${MKS_DEV_COMPOSE_DIR:-$root/.compose}"
 
 containers_run() { [ -e "$containers/running" ]; }
@@ -32,7 +32,7 @@ find_engine() {
   fi
 }
 
-# Compose prints much, and podman-compose prints the cluster key. So only a failure shows its output.
+# Runs Compose, and shows its output only on failure. Compose is verbose, and podman-compose prints the cluster key.
 run_compose() {
   local key
   key=$(cat "$containers/cluster.key")
@@ -41,7 +41,8 @@ run_compose() {
     { sed "s/$key/KEY/g" "$containers/log" >&2; die "compose failed; see above"; }
 }
 
-# Prints file $1 for all nodes. Nodes 1 to 3 always exist. The lines of each further node are copies of those of node 3.
+# Prints the file $1, extended to all nodes. Nodes 1 to 3 always exist. Each further node gets a copy of the lines of
+# node 3.
 for_all_nodes() {
   awk -v further="$(tail -n +4 "$containers/nodes" | paste -sd' ')" '
     function copy(   count, nodes, i, text) {
@@ -65,7 +66,7 @@ write_compose_files() {
   mkdir -p "$containers/config"
   for file in haproxy.cfg prometheus.yml; do for_all_nodes "$root/deploy/compose/$file" >"$containers/config/$file"; done
   chmod -R a+rX "$containers/config"
-  # Beside the original, so that relative paths stay the same.
+  # The generated file is next to the original, so that relative paths still work.
   for_all_nodes "$root/docker-compose.yaml" >"$root/.compose.yaml"
 }
 
@@ -168,14 +169,14 @@ cmd_dc_e2e() {
     --pids none --duration "$duration"
 }
 
-# Tells the proxy and Prometheus the present nodes.
+# Makes the proxy and Prometheus reload their configs with the current nodes.
 publish_nodes() {
   write_compose_files
   "$ENGINE" kill --signal HUP mks-proxy mks-prometheus >/dev/null
 }
 
 # Accepts nodes that have joined, waits for the moves, and removes the containers of nodes that have left.
-settle_containers() {
+finish_scaling() {
   local list i joining=()
   list=$(container_mks --json node list | tr '{' '\n')
   mapfile -t joining < <(sed -n '/"standing":"joining"/s/.*"node":\([0-9]*\).*/\1/p' <<<"$list")
@@ -198,8 +199,8 @@ scale_containers() {
   find_engine
   mapfile -t ids <"$containers/nodes"
   for i in 1 2 3; do container_runs "mks-store-$i" || die "node $i is not running; run: $ENGINE start mks-store-$i"; done
-  # A run that was cut short comes to its end first.
-  settle_containers
+  # Finish an interrupted `./dev scale` first.
+  finish_scaling
   mapfile -t ids <"$containers/nodes"
   if ((wanted > ${#ids[@]})); then
     last=$(<"$containers/last")
@@ -214,6 +215,6 @@ scale_containers() {
     step "moving all data off node(s) ${ids[*]:wanted}"
     container_mks node leave "${ids[@]:wanted}" >&2
   fi
-  settle_containers
+  finish_scaling
   note "the data is now on the nodes $(paste -sd' ' "$containers/nodes")"
 }

@@ -24,7 +24,7 @@ cmd_up() {
   [[ "$adapter" = fjall || "$adapter" = rocksdb ]] || die "--adapter takes fjall or rocksdb, not '$adapter'"
 
   take_lock
-  refuse_conflicts "$adapter"
+  check_before_up "$adapter"
   check_ports "${ids[@]}"
   need_toolchain
   [ "$adapter" != rocksdb ] || need_rocksdb
@@ -37,11 +37,11 @@ cmd_up() {
   echo "$port_base" >"$state/port-base"
   make_key
   start_nodes "$nodes" "${ids[@]}"
-  try_it "${ids[-1]}"
-  what_next "${ids[-1]}"
+  smoke_test "${ids[-1]}"
+  print_next_steps "${ids[-1]}"
 }
 
-refuse_conflicts() {
+check_before_up() {
   local running before
   running=$(running_nodes | tr '\n' ' ')
   [ -z "$running" ] || die "these nodes are already running: ${running}- see ./dev status; stop them with ./dev down, or start a killed one with ./dev start NODE"
@@ -49,8 +49,8 @@ refuse_conflicts() {
   [ "$before" = "$1" ] || note "these nodes have data in $before: each node copies it to $1 before it serves"
 }
 
-# One put and one get through different nodes.
-try_it() {
+# Puts a key through node 1, and reads it back through node $1.
+smoke_test() {
   local value got
   value="world at $(date +%T)"
   step "one put through node 1, one get through node $1"
@@ -60,7 +60,7 @@ try_it() {
   note "put hello = '$value', and the get returned it"
 }
 
-what_next() {
+print_next_steps() {
   cat <<NEXT
 
 The cluster is up. Try:
@@ -127,11 +127,11 @@ cmd_start() {
   for i in "$@"; do ! node_pid "$i" >/dev/null || die "node $i is already running (pid $(node_pid "$i"))"; done
   [ -x "$mks" ] || die "$mks is missing; run: ./dev up"
   for i in "$@"; do launch "$i"; done
-  wait_until lives "$@"
+  wait_until is_alive "$@"
   mapfile -t known < <(known_nodes)
   mapfile -t running < <(running_nodes)
   if ((${#running[@]} * 2 > ${#known[@]})); then wait_ready "$@"; return; fi
-  # Without a majority no node serves, however long one waits.
+  # No node serves without a majority, so waiting for readiness would time out.
   for i in "${known[@]}"; do node_pid "$i" >/dev/null || down+=("$i"); done
   note "node(s) $* run, but serve only when more than half of the ${#known[@]} nodes run; start more: ./dev start ${down[*]}"
 }

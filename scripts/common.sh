@@ -9,7 +9,7 @@ die() { printf '%serror:%s %s\n' "$red" "$plain" "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 in_ci() { [ "${CI:-}" = true ]; }
 
-# `timeout` that leaves Ctrl-C and the terminal to the command; $1 is the bound.
+# Runs a command with the time limit $1. The command keeps the terminal, and receives Ctrl-C.
 bounded() {
   local bound=$1 code=0
   shift

@@ -2,8 +2,8 @@
 # `./dev test`: the lanes, the tools that each needs, and how their tests run. ./dev sources this file.
 # shellcheck disable=SC2154
 
-# A test's full name is its binary and its name in there, such as `tests/cluster:cluster kills::a_claim`. Each lane has
-# a pattern for these names. The lane `product` has every test that no other lane has.
+# A test's full name is its binary and its path in that binary, such as `tests/cluster:cluster kills::a_claim`. Each
+# lane has a pattern for these names. The lane `product` has every test that no other lane has.
 lanes=(product languages deploy kubernetes bench deliberate-bugs fresh-seeds)
 declare -A lane_pattern=(
   [languages]='^tests/cluster:cluster languages::'
@@ -19,7 +19,7 @@ need_lane_tools() {
   case $1 in
     product)
       need_programs xz:xz-utils script:bsdutils
-      # For power cuts and network partitions. A user who can't have them skips these tests.
+      # For tests of power cuts and network partitions. Without these tools, those tests are skipped.
       ! can_install || need_programs fusermount3:fuse3
       [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
       ;;
@@ -35,7 +35,7 @@ need_lane_tools() {
     kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_programs ip:iproute2 nft:nftables openssl; } ;;
     bench)
       unpack_servers etcd-server redis-tools
-      # The package redis-server has only this link and the service.
+      # The package redis-server contains only this link and the service.
       [ ! -e "$tools/usr/bin/redis-check-rdb" ] || ln -sf redis-check-rdb "$tools/usr/bin/redis-server"
       ;;
   esac
@@ -49,7 +49,7 @@ declare -A test_binary=()
 test_options=()
 # Becomes need_rocksdb if the user asks for RocksDB.
 choose_rocksdb=want_rocksdb
-# A command that runs each test binary.
+# A command prefix for running the test binaries. Empty by default.
 test_wrapper=()
 
 # Builds the tests of all lanes but `kubernetes`. The same cargo call builds the binary that cluster tests run, so both
@@ -79,7 +79,7 @@ build_tests() {
 test_threads() {
   case $1 in
     tests/cluster:cluster | host/node:node) echo "${RUST_TEST_THREADS:-3}" ;;
-    # They kill the operator, and Kubernetes nodes.
+    # These tests kill the operator and Kubernetes nodes, so they can't run in parallel.
     operator:cluster) echo 1 ;;
     *) echo "${RUST_TEST_THREADS:-$(nproc)}" ;;
   esac
@@ -87,8 +87,8 @@ test_threads() {
 
 # Runs the test binary $1 in the directory of its crate, as cargo does.
 #
-# Cluster tests build plugins. With the directory of the built-in ones they share a standard library that had to be
-# compiled. RUSTC_BOOTSTRAP lets the binary print the time of each test.
+# Cluster tests build plugins. They use the build directory of the built-in plugins, to reuse a standard library that
+# was compiled from source. RUSTC_BOOTSTRAP lets the binary print the time of each test.
 in_test_binary() {
   local libraries="${ROCKSDB_LIB_DIR:-}:${LD_LIBRARY_PATH:-}"
   libraries=${libraries#:}
@@ -123,7 +123,7 @@ run_tests() {
   done
 }
 
-# Of the full names on stdin, prints those of the lane $1 that contain one of the further arguments, if there are any.
+# Filters the full names on stdin: prints those in the lane $1. With further arguments, a name must contain one of them.
 select_tests() {
   local lane=$1 others
   shift
@@ -184,7 +184,7 @@ cmd_test() {
 
 cmd_fresh() { cmd_test --lane fresh-seeds; }
 
-# Neither wasmtime nor tonic nor RocksDB, and a tenth of the simulator's fixed seeds.
+# Runs the tests that need no wasmtime, tonic or RocksDB, with a tenth of the simulator's fixed seeds.
 cmd_quick() {
   need_basics; need_rust
   SIM_FIXED_SEEDS=${SIM_FIXED_SEEDS:-50} bounded "$test_timeout" \
@@ -192,13 +192,13 @@ cmd_quick() {
 }
 
 cmd_rtest() {
-  local stamp="$state/rtest.stamp"
+  local marker="$state/rtest.stamp"
   mkdir -p "$state"
   while true; do
-    touch "$stamp"
+    touch "$marker"
     "$root/dev" test "$@" || true
     note "waiting for a change (stop with Ctrl-C)"
-    until [ -n "$(find Cargo.toml proto host guest-sdk plugins tests -type f -newer "$stamp" -print -quit)" ]; do sleep 1; done
+    until [ -n "$(find Cargo.toml proto host guest-sdk plugins tests -type f -newer "$marker" -print -quit)" ]; do sleep 1; done
   done
 }
 

@@ -19,7 +19,8 @@ need_lint_tools() {
   fi
 }
 
-# Prints the path of the program $1: the machine's, one that was compiled before, or conda-forge's in the version $2.
+# Prints the path of the linter $1. Tries PATH, then an earlier local build, then conda-forge's package in the version
+# $2.
 prebuilt_linter() {
   local prefix
   PATH="$PATH:$tools/bin" command -v "$1" || { prefix=$(conda_package "$1" "$2") && echo "$prefix/bin/$1"; }

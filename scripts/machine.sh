@@ -20,7 +20,7 @@ as_root() {
 
 can_install() { have apt-get && { [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; }; }
 
-# Without questions, bounded.
+# Runs apt-get as root, without prompts and with a time limit.
 apt_get() { as_root timeout --foreground "$packages_timeout" env DEBIAN_FRONTEND=noninteractive apt-get -q "$@"; }
 
 apt_refreshed=''
@@ -30,7 +30,7 @@ apt_refresh() {
   apt_refreshed=yes
 }
 
-# Installs Debian packages; the caller has found out that they are missing.
+# Installs Debian packages. The caller has checked that they are missing.
 install_packages() {
   have apt-get || die "this system has no apt-get; install these packages yourself (Debian names): $*"
   step "installing $*"
@@ -40,7 +40,7 @@ install_packages() {
 
 has_package() { [ "$(dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null)" = installed ]; }
 
-# C compiler and friends: crates such as mimalloc bring C sources along.
+# Installs a C compiler and basic tools. Crates such as mimalloc contain C sources.
 need_basics() {
   local tool missing=()
   have cc || missing+=(gcc libc6-dev)
@@ -51,13 +51,13 @@ need_basics() {
 
 downloads_allowed() { [ "${RUSTUP_AUTO_INSTALL:-1}" != 0 ]; }
 
-# The oldest compiler that builds this, as Cargo.toml says it.
+# Prints the minimum Rust version from Cargo.toml.
 rust_wanted() { sed -n 's/^rust-version *= *"\(.*\)"/\1/p' Cargo.toml | head -n 1; }
 
 at_least() { [ "$(printf '%s\n%s\n' "$1" "$2" | sort -V | head -n 1)" = "$1" ]; }
 
 need_rust() {
-  # A shell that was open when rustup came does not know it yet.
+  # A shell that was opened before rustup was installed lacks cargo in its PATH.
   if ! have cargo && [ -x "$HOME/.cargo/bin/cargo" ]; then PATH="$HOME/.cargo/bin:$PATH"; fi
   local wanted found
   wanted=$(rust_wanted)
@@ -71,7 +71,8 @@ need_rust() {
   at_least "$wanted" "${found:-0}" || die "the build needs Rust $wanted or later, but found ${found:-none}; run: rustup update stable"
 }
 
-# No Rust at all: the distribution's rustup, else a recent compiler of the distribution, else the reader's choice.
+# Installs the distribution's rustup, or else its compiler if that has at least the version $1. Otherwise asks the user
+# to install Rust.
 install_rust() {
   local wanted=$1 manual="Rust is missing. Install it from https://rustup.rs, then run this command again."
   have apt-get || die "$manual"
@@ -85,10 +86,10 @@ install_rust() {
   fi
 }
 
-# The version that apt would install, empty if none.
+# Prints the version of the package $1 that apt would install, or nothing.
 apt_candidate() { apt-cache policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: *\([0-9][^+~-]*\).*/\1/p'; }
 
-# Components are WebAssembly: the target of rustup where it may be had, Debian's compiler with its sources where not.
+# Plugins need the WebAssembly target. Installs it with rustup if possible, or else Debian's compiler with its sources.
 need_wasm() {
   [ ! -d "$(rustc --print sysroot)/lib/rustlib/wasm32-unknown-unknown" ] || return 0
   if have rustup && downloads_allowed; then
@@ -123,8 +124,7 @@ need_podman() {
   install_packages podman podman-compose runc netavark aardvark-dns iptables uidmap
 }
 
-# Debian starts a service with the package of a server. So these packages are only unpacked, and their libraries
-# installed.
+# Unpacks Debian packages of servers, and installs their libraries. Installing such a package would start its service.
 unpack_servers() {
   local marker="$tools/unpacked $*"
   [ ! -e "$marker" ] && have apt-get || return 0
@@ -138,8 +138,8 @@ unpack_servers() {
     touch "$marker") || die "apt-get could not download: $*"
 }
 
-# Prints the directory into which conda-forge's package $1 is installed in the version $2. Fails if that can't be done:
-# it needs micromamba, which no script downloads.
+# Installs conda-forge's package $1 in the version $2, and prints its directory. Fails without micromamba, which no
+# script downloads.
 conda_package() {
   local prefix="$tools/conda/$1-$2"
   if [ ! -e "$prefix/installed" ]; then

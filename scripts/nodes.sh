@@ -7,13 +7,13 @@ client_port() { echo $((port_base + 10 * $1 + 1)); }
 peer_port() { echo $((port_base + 10 * $1 + 2)); }
 http_port() { echo $((port_base + 10 * $1 + 3)); }
 
-# Numbers of all nodes here, but for those that have left.
+# Prints the numbers of all local nodes, except those that have left the cluster.
 known_nodes() {
   local dir
   for dir in "$state"/node-*; do [ ! -d "$dir" ] || echo "${dir##*-}"; done | sort -n
 }
 
-# Prints the pid of node $1 if that process lives and runs this clone's binary; pids are reused, so a file proves nothing.
+# Prints the pid of node $1 if that process runs this clone's binary. The pid file alone is not enough: pids are reused.
 node_pid() {
   local pid exe
   pid=$(cat "$(node_dir "$1")/pid" 2>/dev/null) || return 1
@@ -24,7 +24,7 @@ node_pid() {
 
 running_nodes() { local i; for i in $(known_nodes); do ! node_pid "$i" >/dev/null || echo "$i"; done; }
 
-# Client addresses of the nodes that run, comma separated.
+# Prints the client addresses of the running nodes, separated by commas.
 addresses() {
   local i list=''
   for i in $(running_nodes); do list+="${list:+,}127.0.0.1:$(client_port "$i")"; done
@@ -37,10 +37,10 @@ check_node() {
   [ -d "$(node_dir "$1")" ] || die "node $1 does not exist; the local nodes are: $(known_nodes | tr '\n' ' ')"
 }
 
-lives() { curl -fsS --max-time 2 -o /dev/null "http://127.0.0.1:$(http_port "$1")/health" 2>/dev/null; }
+is_alive() { curl -fsS --max-time 2 -o /dev/null "http://127.0.0.1:$(http_port "$1")/health" 2>/dev/null; }
 is_ready() { curl -fsS --max-time 2 -o /dev/null "http://127.0.0.1:$(http_port "$1")/ready" 2>/dev/null; }
 
-# Whether something listens on TCP or UDP port $1, from the kernel's own tables: a fresh machine has no ss.
+# Whether TCP or UDP port $1 is in use. Reads /proc, because a fresh machine has no ss.
 port_taken() {
   local hex
   hex=$(printf '%04X' "$1")
@@ -59,7 +59,7 @@ check_ports() {
 
 make_key() { [ -s "$state/cluster.key" ] || "$mks" keygen "$state/cluster.key" >/dev/null || die "can't create a cluster key"; }
 
-# Starts node $1 with its config, away from this terminal. Its pid is recorded before anything else can fail.
+# Starts node $1, detached from the terminal. Its pid is recorded before anything else can fail.
 launch() {
   local dir
   dir=$(node_dir "$1")
@@ -67,15 +67,15 @@ launch() {
   echo $! >"$dir/pid"
 }
 
-# Waits until $1 (is_ready or lives) is true of the given nodes; shows the end of the log of one that stopped or takes
-# too long.
+# Waits until the check $1 (is_ready or is_alive) passes for the given nodes. If a node stops or times out, prints the
+# end of its log and fails.
 wait_until() {
   local i why begin=$SECONDS what=$1
   shift
   for i in "$@"; do
     until "$what" "$i"; do
       why=''
-      # A process that was just forked is not mks yet, so a young one gets a moment.
+      # A process that was just forked has not executed mks yet, so it gets a grace period.
       if ! node_pid "$i" >/dev/null && ((SECONDS - begin > 1)); then why="has stopped"; fi
       ((SECONDS - begin <= ready_timeout_s)) || why="is not ready after $ready_timeout_s s"
       [ -z "$why" ] || { tail -n 15 "$(node_dir "$i")/log" >&2; die "node $i $why; the end of its log is above"; }
@@ -92,7 +92,7 @@ wait_ready() {
   done
 }
 
-# Waits until the process of node $1 is gone.
+# Waits until the process of node $1 has exited, and kills the process after a timeout.
 wait_gone() {
   local pid begin=$SECONDS
   while pid=$(node_pid "$1"); do
@@ -112,21 +112,21 @@ take_lock() {
   flock -w 5 9 || die "another ./dev command is changing the local nodes; wait for it to end"
 }
 
-# Peer addresses of nodes 2 to $1, as a list in a config.
-founder_asks() {
+# Prints the peer addresses of nodes 2 to $1, as the items of a TOML array.
+bootstrap_peers() {
   local i list=''
   for ((i = 2; i <= $1; i++)); do list+="${list:+, }\"127.0.0.1:$(peer_port "$i")\""; done
   echo "$list"
 }
 
-# Writes the config of node $1 of $2 nodes with adapter $3. The first one founds the cluster, unless one of the others has
-# it already; they find it and get their share at once.
+# Writes the config of node $1, for a cluster of $2 nodes with the adapter $3. Node 1 bootstraps the cluster, unless
+# another node already belongs to one. The other nodes join node 1, and are accepted automatically.
 write_config() {
   local i=$1 nodes=$2 adapter=$3 dir entry
   dir=$(node_dir "$i")
   mkdir -p "$dir"
   entry="join = [\"127.0.0.1:$(peer_port 1)\"]"
-  [ "$i" != 1 ] || entry="bootstrap = true"$'\n'"join = [$(founder_asks "$nodes")]"
+  [ "$i" != 1 ] || entry="bootstrap = true"$'\n'"join = [$(bootstrap_peers "$nodes")]"
   cat >"$dir/mks.toml" <<TOML
 # Written by ./dev up. docs/mks.example.toml explains every setting.
 
@@ -151,7 +151,7 @@ adapter = "$adapter"
 TOML
 }
 
-# Starts nodes that don't run; $1: how many a new cluster waits for.
+# Configures and starts the nodes $2.., which must be stopped. A new cluster waits for $1 nodes.
 start_nodes() {
   local i initial_nodes=$1
   shift

@@ -2,7 +2,7 @@
 # `./dev sim` and `./dev fuzz`: long runs of the simulator and the fuzzer. ./dev sources this file.
 # shellcheck disable=SC2154
 
-# Optimised, and with every assertion on.
+# The profile `sim` is optimised, and keeps all assertions.
 cmd_sim() {
   need_basics; need_rust
   bounded "$build_timeout" cargo build -p mks-tests-sim --profile sim || die "the build failed; see above"

@@ -25,13 +25,13 @@ choose_release() {
   check_revision "$release"
 }
 
-# Where the build cache keeps the binary of the release $1 in the profile $2.
-kept_binary() { echo "$CARGO_TARGET_DIR/released/$1/mks-$2"; }
+# Prints the path of the cached binary of the release $1 in the profile $2.
+cached_binary() { echo "$CARGO_TARGET_DIR/released/$1/mks-$2"; }
 
-# Builds the release $1 in the profile $2, unless its binary is kept. Only the binary stays.
+# Builds the release $1 in the profile $2, unless its binary is cached. All other build output is deleted.
 build_release() {
   local binary work
-  binary=$(kept_binary "$1" "$2") work="$CARGO_TARGET_DIR/released/$1/work"
+  binary=$(cached_binary "$1" "$2") work="$CARGO_TARGET_DIR/released/$1/work"
   [ ! -x "$binary" ] || return 0
   need_toolchain
   step "building the release $1 ($2); this is needed once"
@@ -54,7 +54,7 @@ cmd_released_binary() {
   done
   choose_release "$revision"
   build_release "$release" "$profile"
-  kept_binary "$release" "$profile"
+  cached_binary "$release" "$profile"
 }
 
 # Runs the ignored tests whose full names match the pattern $2, as the step $1 of the report.
@@ -83,7 +83,7 @@ cmd_keep_release() {
   MKS_WIRE_OUT="$place/wire.txt" run_ignored wire ' released::record::'
   MKS_ANSWERS_OUT="$place" run_ignored answers ' released::shapes::write_'
   summarize
-  install -D "${MKS_BIN:-$(built_in dev)/mks}" "$(kept_binary "$1" dev)"
+  install -D "${MKS_BIN:-$(built_in dev)/mks}" "$(cached_binary "$1" dev)"
   note "the fixtures are in tests/released/$1; commit them"
 }
 
@@ -95,6 +95,6 @@ cmd_test_upgrade() {
   build_workspace_tests
   [ -n "${MKS_OLD_BIN:-}" ] || build_release "$release" dev
   open_report
-  MKS_OLD_BIN=${MKS_OLD_BIN:-$(kept_binary "$release" dev)} run_ignored "from-$release" '::a_cluster_of_a_release_is_upgraded'
+  MKS_OLD_BIN=${MKS_OLD_BIN:-$(cached_binary "$release" dev)} run_ignored "from-$release" '::a_cluster_of_a_release_is_upgraded'
   summarize
 }

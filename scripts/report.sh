@@ -11,13 +11,13 @@ open_report() {
   mkdir -p "$report"
 }
 
-# $1: a lane; $2: seconds for its tools and its build; $3: seconds for its tests.
+# Records the duration of the lane $1: $2 seconds for its tools and build, and $3 seconds for its tests.
 record_time() {
   printf '%-16s %3d min %02d s (tools and build %d s, run %d s)\n' "$1" $((($2 + $3) / 60)) $((($2 + $3) % 60)) "$2" "$3" |
     tee -a "$report/times" | sed 's/^/    /'
 }
 
-# Of the output of the test binary $1, shows failures, tests of 10 seconds or more, and the result.
+# Filters the output of the test binary $1: shows failures, tests of 10 seconds or more, and the result.
 show_progress() {
   local line
   while IFS= read -r line; do
@@ -39,7 +39,7 @@ forbidden_skips() {
   skipped_tests | awk -F': ' 'FILENAME != "-" { if (/^[^#].*: ./) allowed[$1]; next } !($1 in allowed)' "$allowed_skips" -
 }
 
-# What failed tests have printed, and the last words of their binaries.
+# Prints the output of failed tests, and the end of their binaries' stderr.
 show_failures() {
   local failed
   while IFS= read -r failed; do
@@ -52,7 +52,8 @@ show_failures() {
 # Prints the heading $1 and the lines on stdin, if there are any.
 section() { awk -v heading="$1" 'NR == 1 { print "==> " heading } { print "    " $0 }'; }
 
-# Ends a run. Fails if a test has failed, if none has run, or if CI has skipped one without permission.
+# Prints the summary. Fails if a test failed, if no test ran, or if CI skipped a test that tests/skips.txt does not
+# name.
 summarize() {
   local passed failed
   read -r passed failed < <(all_logs out | awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }')

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Where a build gets RocksDB: a prebuilt library if there is one, or else its C++ sources. ./dev sources this file.
 
-# Flags that give cargo's build RocksDB. Empty until one of the functions below has chosen it.
+# The cargo flags that enable RocksDB. Empty until enable_rocksdb has run.
 rocksdb_flags=()
 
-# The version that librocksdb-sys bundles. Its bindings fit no other one.
+# Prints the RocksDB version that librocksdb-sys bundles. The crate's bindings work only with that version.
 rocksdb_version() { sed -n '/^name = "librocksdb-sys"/ { n; s/.*+\(.*\)"/\1/p }' Cargo.lock; }
 
 # Exports ROCKSDB_LIB_DIR: the user's, or that of conda-forge's package. Fails if there is no library.
@@ -24,13 +24,13 @@ find_rocksdb_library() {
   export ROCKSDB_LIB_DIR
 }
 
-# libclang.so or libclang-14.so.1, but not libclang-cpp.so, which is another library.
+# Matches libclang.so or libclang-14.so.1, but not libclang-cpp.so, which is another library.
 has_libclang() {
   [ -n "${LIBCLANG_PATH:-}" ] || compgen -G '/usr/lib/llvm-*/lib/libclang[.-][0-9s]*' >/dev/null ||
     ldconfig -p 2>/dev/null | grep -E 'libclang(-[0-9.]+)?\.so' >/dev/null
 }
 
-# Also a prebuilt library needs both: libclang makes the bindings, and the linker wants libstdc++.
+# Even a prebuilt RocksDB needs libclang to generate the bindings, and g++ for libstdc++.
 enable_rocksdb() {
   local missing=()
   have c++ || missing+=(g++)
@@ -49,7 +49,7 @@ need_rocksdb() { if find_rocksdb_library; then enable_rocksdb; else rocksdb_from
 
 can_link_rocksdb() { can_install || { have c++ && has_libclang; }; }
 
-# RocksDB if no C++ has to be compiled for it, and this user has or can install what it needs. CI leaves nothing out.
+# Enables RocksDB if a prebuilt library exists and the tools to link it are available. CI always enables RocksDB.
 want_rocksdb() {
   if in_ci; then need_rocksdb; elif can_link_rocksdb && find_rocksdb_library; then enable_rocksdb; fi
 }

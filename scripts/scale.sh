@@ -3,15 +3,16 @@
 # ./dev sources this file.
 # shellcheck disable=SC2154
 
-# What the cluster says of its members, one a line.
+# Prints the members of the cluster as JSON fragments, one per line.
 members() {
   local list
   list=$(MKS_ADDR=$(addresses) bounded "$command_timeout" "$mks" --json node list) || die "the cluster does not return its members; see ./dev status"
   tr '{' '\n' <<<"$list"
 }
 
-# Directories of nodes that have left go aside: their numbers are never given again. ./dev down --wipe removes them.
-put_aside() {
+# Renames the directories of nodes that have left, so that their numbers are never reused. ./dev down --wipe removes the
+# directories.
+archive_removed_nodes() {
   local list i
   list=$(members)
   for i in $(known_nodes); do
@@ -24,7 +25,7 @@ put_aside() {
 
 wait_moved() {
   MKS_ADDR=$(addresses) bounded "$scale_timeout" "$mks" moves --wait >&2 || die "not all data has moved yet, but the nodes continue; follow them with: ./dev mks moves --watch"
-  put_aside
+  archive_removed_nodes
 }
 
 cmd_scale() {
@@ -33,12 +34,12 @@ cmd_scale() {
   if k8_runs; then scale_store "$wanted"; return; fi
   if containers_run; then scale_containers "$wanted"; return; fi
   take_lock
-  put_aside
+  archive_removed_nodes
   mapfile -t ids < <(known_nodes)
   for i in "${ids[@]}"; do
     node_pid "$i" >/dev/null || die "node $i is not running, and data can't move without it; run: ./dev start $i"
   done
-  # One that was cut short comes to its end first.
+  # Finish an interrupted `./dev scale` first.
   wait_moved
   mapfile -t ids < <(known_nodes)
   if ((wanted > ${#ids[@]})); then

@@ -1,4 +1,4 @@
-# What takes too long for each change, or depends on the day.
+# Checks that are too slow for every change, or whose result can change without a commit.
 name: Nightly
 
 on:
@@ -22,7 +22,7 @@ jobs:
       - uses: ./.github/actions/setup
       - run: for release in tests/released/*/; do .github/as-root ./dev test-upgrade "$(basename "$release")"; done
 
-  # It needs a runner with cgroup v1, and is skipped on others.
+  # This job needs a runner with cgroup v1. On other runners, its cluster tests are skipped.
   kubernetes:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

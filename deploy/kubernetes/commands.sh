@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # The commands of ./dev for Kubernetes, and its test lane. ./dev sources this file.
 #
-# The cluster is always one that these commands have created, with a kubeconfig of its own. They never read the user's.
+# These commands use only a cluster that they have created, with its own kubeconfig. They never read the user's
+# kubeconfig.
 # shellcheck disable=SC2154
 
 # The provider of the cluster (kind, minikube or local), its kubeconfig, and the images.
@@ -27,7 +28,7 @@ k8_provider() {
   fi
 }
 
-# $1: dev or release.
+# Builds the operator in the profile $1: dev or release.
 build_operator() {
   step "building the operator ($1)"
   bounded "$build_timeout" cargo build --locked -p mks-operator --profile "$1" || die "the build failed; see above"
@@ -40,7 +41,7 @@ pack_k8_images() {
   deploy/package "$(built_in dev)/mks-operator" "$1" image >/dev/null
 }
 
-# Waits until the operator has done all that the resource asks for, and prints what it does.
+# Waits until the sample store matches its spec, and prints each change of its status.
 await_store() {
   local wanted observed state last='' begin=$SECONDS
   local fields='{.metadata.generation}|{.status.observedGeneration}|{.status.phase}: {.status.message}'

@@ -4,7 +4,7 @@ description: Installs Rust, and restores the build cache of this job.
 runs:
   using: composite
   steps:
-    # A fixed version: a new lint of `stable` would fail changes that have nothing to do with it.
+    # The version is pinned, because a new lint in `stable` would fail unrelated changes.
     - shell: bash
       run: |
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
@@ -12,7 +12,7 @@ runs:
         echo "RUSTUP_TOOLCHAIN=$version" >>"$GITHUB_ENV"
     - uses: actions/cache@v4
       with:
-        # The unpacked servers stay out: they need libraries that ./dev installs with them.
+        # The unpacked servers are not cached: they need libraries that ./dev installs when it unpacks them.
         path: |
           ~/.cargo/registry
           ~/.cache/mks/target/debug
