@@ -4,7 +4,7 @@
 x-node: &node
   image: ${MKS_IMAGE:-localhost/mks:0.2.0}
   read_only: true
-  # `mks config check` and `mks plugin check` compile components there.
+  # `mks config check` and `mks plugin check` compile components in /tmp.
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges"]

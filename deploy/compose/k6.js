@@ -19,7 +19,7 @@ export const options = {
       preAllocatedVUs: 1200,
     },
   },
-  // A client between two reads needs no connection, and the proxy takes 1,000.
+  // The proxy accepts only 1,000 connections, so clients must not hold one between two reads.
   noConnectionReuse: true,
   thresholds: { checks: ["rate==1"], dropped_iterations: ["count==0"] },
 };

@@ -17,7 +17,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: mykeystores.cache.andrewdelph.com
-  # Deleting it would stop all stores.
+  # Deleting the CRD would stop all stores.
   annotations: {helm.sh/resource-policy: keep}
 spec:
   group: cache.andrewdelph.com
@@ -53,7 +53,7 @@ spec:
               required: [size]
               properties:
                 size:
-                  description: The number of nodes. A new store keeps as many copies of each key, three at most.
+                  description: The number of nodes. A new store keeps one copy of each key per node, three at most.
                   type: integer
                   format: int32
                   minimum: 1
@@ -109,7 +109,7 @@ spec:
                         pattern: '^[0-9.]+([KMGTP]i|[mkMGTP])?$'
                     limits: *quantities
                 podTemplate:
-                  description: Is merged into the template of each pod. Lists are merged by name; the container is mks.
+                  description: An overlay for the template of each pod. Lists are merged by name; the container is mks.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 restartedAt:
@@ -120,7 +120,7 @@ spec:
                   type: array
                   items: {type: integer, format: int32, minimum: 1}
                 paused:
-                  description: The operator changes nothing, and the nodes serve on.
+                  description: The operator changes nothing, and the nodes keep serving.
                   type: boolean
                 suspended:
                   description: All nodes stop, and their volumes stay.
@@ -154,7 +154,7 @@ spec:
 
 ---
 # Source: mks-operator/templates/rbac.yaml
-# It can delete neither volumes nor Secrets.
+# The operator can delete neither volumes nor Secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -249,5 +249,5 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # Private keys lie here during a pass.
+        # The operator writes private keys here during a reconcile pass.
         - {name: tmp, emptyDir: {medium: Memory}}

@@ -125,7 +125,7 @@ groups:
           summary: "A plugin is in quarantine."
           command: mks plugin list
 
-      # MksNotReady gives a node that starts more time.
+      # Excludes warnings that have their own alert. MksNotReady covers a starting node, and gives it more time.
       - alert: MksCritical
         expr: |
           mks_warnings{severity="critical", code!~"NO_LEADER|DISK_(FULL|CORRUPT)|PLUGIN_QUARANTINED"} > 0

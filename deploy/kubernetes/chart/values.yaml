@@ -5,9 +5,9 @@ imagePullSecrets: []
 defaultImage: ""
 # One replica acts, and the others wait.
 replicas: 1
-# The namespaces whose stores it runs. Empty: all.
+# The namespaces whose stores the operator manages. Empty: all.
 namespaces: []
-# Read the zones of Kubernetes nodes, so that copies lie in different zones. It needs a ClusterRole.
+# Read the zones of Kubernetes nodes, so that replicas are placed in different zones. This needs a ClusterRole.
 zones: true
 # The group that owns the volumes and Secrets of a store's pods. Set it to null on OpenShift.
 fsGroup: 65532
@@ -20,7 +20,7 @@ createNamespace: false
 
 # The stores that the options below are for: [{namespace: shop, name: store, tls: true}].
 stores: []
-# These two need the Prometheus Operator. `labels` are those by which your Prometheus selects them.
+# `serviceMonitor` and `alerts` need the Prometheus Operator. Set `labels` to those that your Prometheus selects.
 serviceMonitor: {enabled: false, labels: {}}
 alerts: {enabled: false, labels: {}}
 # Only a store's own pods reach its peer port. `clients` are the peers of a NetworkPolicy that may reach gRPC and HTTP

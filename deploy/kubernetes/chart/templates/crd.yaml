@@ -2,7 +2,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: mykeystores.cache.andrewdelph.com
-  # Deleting it would stop all stores.
+  # Deleting the CRD would stop all stores.
   annotations: {helm.sh/resource-policy: keep}
 spec:
   group: cache.andrewdelph.com
@@ -38,7 +38,7 @@ spec:
               required: [size]
               properties:
                 size:
-                  description: The number of nodes. A new store keeps as many copies of each key, three at most.
+                  description: The number of nodes. A new store keeps one copy of each key per node, three at most.
                   type: integer
                   format: int32
                   minimum: 1
@@ -94,7 +94,7 @@ spec:
                         pattern: '^[0-9.]+([KMGTP]i|[mkMGTP])?$'
                     limits: *quantities
                 podTemplate:
-                  description: Is merged into the template of each pod. Lists are merged by name; the container is mks.
+                  description: An overlay for the template of each pod. Lists are merged by name; the container is mks.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 restartedAt:
@@ -105,7 +105,7 @@ spec:
                   type: array
                   items: {type: integer, format: int32, minimum: 1}
                 paused:
-                  description: The operator changes nothing, and the nodes serve on.
+                  description: The operator changes nothing, and the nodes keep serving.
                   type: boolean
                 suspended:
                   description: All nodes stop, and their volumes stay.

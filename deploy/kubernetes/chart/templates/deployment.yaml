@@ -46,5 +46,5 @@ spec:
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
       volumes:
-        # Private keys lie here during a pass.
+        # The operator writes private keys here during a reconcile pass.
         - {name: tmp, emptyDir: {medium: Memory}}

@@ -16,7 +16,7 @@ metadata: {name: mks-operator, namespace: {{ .Release.Namespace }}}
 {{- $kind := ternary "ClusterRole" "Role" (empty .Values.namespaces) }}
 {{- range .Values.namespaces | default (list "") }}
 ---
-# It can delete neither volumes nor Secrets.
+# The operator can delete neither volumes nor Secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
 metadata:
