@@ -3,8 +3,8 @@
 const TOKEN = "mks-token";
 const TIMEOUT_MS = 15000;
 
-/** An answer of the node that is an error. */
-export class Refusal extends Error {
+/** An error response from the node. */
+export class ApiError extends Error {
   /** @param {{reason: string, message: string}} error */
   constructor({ reason, message }) {
     super(message);
@@ -12,7 +12,7 @@ export class Refusal extends Error {
   }
 }
 
-/** The token lasts as long as the tab. No cookie has it, so other sites can't make the browser send it. */
+/** The token lasts as long as the tab. It is not in a cookie, so other sites can't make the browser send it. */
 export const token = {
   get: () => sessionStorage.getItem(TOKEN),
   set: (/** @type {string} */ value) => sessionStorage.setItem(TOKEN, value),
@@ -28,9 +28,9 @@ export async function request(path, init) {
   const headers = { "x-requested-with": "dashboard", ...(bearer && { authorization: `Bearer ${bearer}` }) };
   const response = await fetch(`../v1/${path}`, { headers, signal: AbortSignal.timeout(TIMEOUT_MS), ...init });
   if (response.ok) return response;
-  // A proxy's error page is no JSON.
+  // A proxy's error page is not JSON.
   const body = await response.json().catch(() => null);
-  throw new Refusal(body?.error ?? { reason: "HTTP", message: `the answer has the status ${response.status}` });
+  throw new ApiError(body?.error ?? { reason: "HTTP", message: `the answer has the status ${response.status}` });
 }
 
 /**
@@ -43,7 +43,7 @@ export async function admin(name, query = "") {
 }
 
 /**
- * The lines of an answer in JSON Lines. Leaving the loop ends the request.
+ * Yields the parsed lines of a JSON Lines response. Leaving the loop cancels the request.
  * @param {string} path
  * @returns {AsyncGenerator<Item | {next: string | null}>}
  */
@@ -56,7 +56,7 @@ export async function* lines(path) {
       const complete = (rest + piece.value).split("\n");
       rest = complete.pop() ?? "";
       for (const line of complete.map((text) => JSON.parse(text))) {
-        if (line.error) throw new Refusal(line.error);
+        if (line.error) throw new ApiError(line.error);
         yield line;
       }
     }

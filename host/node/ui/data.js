@@ -4,7 +4,7 @@ import { admin, lines } from "./api.js";
 import { address, field, h, quiet, table } from "./dom.js";
 import { bytesOf, count, shown, span } from "./format.js";
 
-/** A search stops at the next token after this number of matches, or after this time. */
+/** A search stops at the next continuation token after this number of matches, or after this time. */
 const MATCHES = 100;
 const SEARCH_MS = 3000;
 
@@ -40,7 +40,7 @@ async function results(keyspace, prefix, from) {
     const href = address("key", key_base64 ? { keyspace, key_base64 } : { keyspace, key });
     return [h("a", { href }, shown(bytesOf(key, key_base64)))];
   };
-  const more = next ? h("a", { href: address("data", { keyspace, prefix, next }) }, "Search on") : "That is the end.";
+  const more = next ? h("a", { href: address("data", { keyspace, prefix, next }) }, "Search more") : "That is the end.";
   return [
     quiet(`${count(matches.length)} of ${count(read)} keys match. `, more),
     matches.length > 0 && table("Keys", ["key"], matches.map(link)),

@@ -35,7 +35,7 @@ export const toned = (tone, text) => h("span", { class: `tone ${tone}` }, text);
 /** @type {(text: string, input: Attributes) => HTMLElement} */
 export const field = (text, input) => h("label", {}, text, h("input", input));
 
-/** The address of a page. All state of a page is in its address. */
+/** The URL fragment of a page. The fragment holds all state of the page. */
 /** @type {(page: string, query: Record<string, string>) => string} */
 export const address = (page, query) => `#${page}?${new URLSearchParams(query)}`;
 
@@ -53,7 +53,7 @@ export function table(label, header, rows) {
 }
 
 /**
- * Makes the children of `shown` equal to those of `wanted`. Nodes stay where they can, and with them focus and selection.
+ * Makes the children of `shown` equal to those of `wanted`. Reuses DOM nodes, to keep the focus and the selection.
  * @param {Element} shown
  * @param {Element} wanted
  */

@@ -1,4 +1,4 @@
-// The first page: what is wrong, and what to do.
+// The health page: the problems that the nodes report, and the commands that fix them.
 
 import { admin } from "./api.js";
 import { h, quiet, toned } from "./dom.js";

@@ -1,4 +1,4 @@
-// What changed in the configuration, when, and by whom.
+// The history page: the changes of the cluster's configuration, with their time and user.
 
 import { admin } from "./api.js";
 import { h, table } from "./dom.js";

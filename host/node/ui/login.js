@@ -18,7 +18,7 @@ export function login() {
 
 /** @param {Record<string, string>} fields of one of the two forms */
 export async function logIn(fields) {
-  // A header can't have other characters. The node says what is wrong with the rest.
+  // Removes characters that a header can't contain. The node validates the rest of the token.
   if (fields.token !== undefined) return token.set(fields.token.replace(/[^!-~]/g, ""));
   const body = JSON.stringify({ user: fields.user?.trim(), password: fields.password });
   token.set((await (await request("login", { method: "POST", body })).json()).token);

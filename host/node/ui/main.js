@@ -1,6 +1,6 @@
-// Shows the page that the address names, and keeps it up to date.
+// Renders the page that the URL fragment names, and refreshes it periodically.
 
-import { Refusal, token } from "./api.js";
+import { ApiError, token } from "./api.js";
 import { data } from "./data.js";
 import { address, h, update } from "./dom.js";
 import { health } from "./health.js";
@@ -29,8 +29,8 @@ const PAGES = new Map(
 const element = (/** @type {string} */ selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
 const [main, problem, logout] = [element("main"), element("#problem"), element("#logout")];
 
-/** Counts the calls of `show`, so that a late answer never replaces a later page. */
-let turn = 0;
+/** Counts the calls of `show`, so that a late response never replaces a newer page. */
+let generation = 0;
 /** @type {number | undefined} */
 let timer;
 
@@ -42,14 +42,14 @@ function report(text) {
 
 /** @param {unknown} error */
 function describe(error) {
-  if (error instanceof Refusal) return `${error.message} [${error.reason}]`;
+  if (error instanceof ApiError) return `${error.message} [${error.reason}]`;
   return `This node does not answer, so the page may be out of date. Open the dashboard of another node. (${error})`;
 }
 
 /** @param {boolean} isRefresh */
 async function show(isRefresh) {
   clearTimeout(timer);
-  const mine = ++turn;
+  const current = ++generation;
   const [name = "", query] = (location.hash.slice(1) || "health").split("?");
   const page = PAGES.get(name);
   if (!page) return location.replace("#health");
@@ -61,7 +61,7 @@ async function show(isRefresh) {
     (children) => ({ children, error: null }),
     (error) => ({ children: null, error }),
   );
-  if (mine !== turn) return;
+  if (current !== generation) return;
   main.ariaBusy = null;
   if (result.error?.reason === "UNAUTHENTICATED") return askForLogin(result.error);
   if (result.children || !isRefresh) update(main, h("main", {}, ...(result.children ?? [])));
@@ -75,16 +75,16 @@ function refreshIn(ms) {
   timer = setTimeout(() => (document.hidden ? refreshIn(ms) : show(true)), ms);
 }
 
-/** @param {Refusal} refusal */
-function askForLogin(refusal) {
-  report(token.get() ? describe(refusal) : "");
+/** @param {ApiError} error */
+function askForLogin(error) {
+  report(token.get() ? describe(error) : "");
   token.clear();
   logout.hidden = true;
   main.replaceChildren(...login());
   main.querySelector("input")?.focus();
 }
 
-/** Without HTTPS there is no clipboard API, so the command is selected and copied as by a key. @param {Element} code */
+/** Copies by selecting the text, because the clipboard API needs HTTPS. @param {Element} code */
 function copy(code) {
   getSelection()?.selectAllChildren(code);
   document.execCommand("copy");

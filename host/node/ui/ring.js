@@ -14,7 +14,7 @@ const ARCS_MAX = 512;
 const color = (index) => `oklch(0.68 0.14 ${Math.round(250 + index * 137.5) % 360})`;
 
 /**
- * A piece of a ring.
+ * The SVG path of a ring segment.
  * @param {number} from share of the circle, clockwise from the top
  * @param {number} to
  * @param {number} outer radius
@@ -26,7 +26,7 @@ function arc(from, to, outer, inner) {
     const angle = 2 * Math.PI * share;
     return `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;
   };
-  // Two halves each, because one SVG arc can't be a whole circle.
+  // Each edge is drawn as two halves, because one SVG arc can't be a whole circle.
   const middle = (from + to) / 2;
   const forth = [middle, to].map((share) => `A${outer} ${outer} 0 0 1 ${point(share, outer)}`).join("");
   const back = [middle, from].map((share) => `A${inner} ${inner} 0 0 0 ${point(share, inner)}`).join("");
