@@ -1,4 +1,4 @@
-"""A client in another language, made from the protos alone, does what the Rust tests do.
+"""Tests the gRPC API with a Python client that is generated from the protos alone.
 
 Usage: client.py HOST:PORT [HOST:PORT ...]. The directory with the generated modules must be on PYTHONPATH.
 """
@@ -47,7 +47,7 @@ def main(addresses):
 
 
 def check_reflection(channel):
-    """Tools such as grpcurl find services, messages and fields without any file."""
+    """Tools such as grpcurl find services, messages and fields through reflection, without the .proto files."""
     from google.protobuf.descriptor_pool import DescriptorPool
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 

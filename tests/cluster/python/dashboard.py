@@ -36,7 +36,7 @@ def text():
     return browser.find_element("tag name", "body").text
 
 
-def shows(expected):
+def wait_for_text(expected):
     try:
         WebDriverWait(browser, 60, 0.1, [StaleElementReferenceException]).until(lambda _: expected in text())
     except Exception:
@@ -56,7 +56,7 @@ def tab_to(name):
     raise AssertionError(f"the keyboard does not reach {name!r}")
 
 
-def look(width, scheme):
+def emulate_screen(width, scheme):
     browser.execute_cdp_cmd(
         "Emulation.setDeviceMetricsOverride", {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
     )
@@ -66,7 +66,7 @@ def look(width, scheme):
 
 def screenshot(name):
     for width, scheme in [(400, "dark"), (1100, "light")]:
-        look(width, scheme)
+        emulate_screen(width, scheme)
         browser.save_screenshot(f"{SCREENSHOTS}/{name}-{scheme}.png")
         assert browser.execute_script("return document.documentElement.scrollWidth") <= width, f"{name} is too wide"
         red = browser.execute_script("return getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0]")
@@ -76,7 +76,7 @@ def screenshot(name):
 def all_pages_fit_and_load_nothing_from_other_hosts():
     for page, expected in PAGES.items():
         browser.get(f"{URL}/ui/#{page}")
-        shows(expected)
+        wait_for_text(expected)
         screenshot(page.split("?")[0])
     loaded = browser.execute_script("return performance.getEntriesByType('resource').map((one) => one.name)")
     assert loaded and all(name.startswith(URL + "/") for name in loaded), loaded
@@ -85,31 +85,31 @@ def all_pages_fit_and_load_nothing_from_other_hosts():
 def a_key_is_found_by_keyboard_and_its_markup_stays_text():
     tab_to("Data")
     press(Keys.ENTER)
-    shows("Keys that begin with")
+    wait_for_text("Keys that begin with")
     tab_to("Keys that begin with")
     press("<img", Keys.ENTER)
-    shows("1 of 2 keys match")
+    wait_for_text("1 of 2 keys match")
     tab_to("<img")
     press(Keys.ENTER)
-    shows("Replicas")
+    wait_for_text("Replicas")
     assert text().count(MARKUP) == 2 and not browser.find_elements("tag name", "img"), text()
     assert browser.get_log("browser") == []
 
 
 def a_killed_node_is_named_and_the_copied_command_starts_it():
     browser.get(f"{URL}/ui")
-    shows("OK: 3 of 3")
+    wait_for_text("OK: 3 of 3")
     os.kill(int(PID), signal.SIGKILL)
     killed = time.monotonic()
-    shows("n3 does not answer gossip")
+    wait_for_text("n3 does not answer gossip")
     print(f"the page named the killed node after {time.monotonic() - killed:.1f} s")
-    shows("2 of 3 nodes report that they serve, 1 problem")
+    wait_for_text("2 of 3 nodes report that they serve, 1 problem")
     assert "mks node replace 3 --by 4" in text()
     screenshot("down")
     tab_to("Copy the command for NODE_DOWN")
     press(Keys.ENTER)
     subprocess.run(browser.execute_script("return getSelection().toString()"), shell=True, check=True)
-    shows("OK: 3 of 3")
+    wait_for_text("OK: 3 of 3")
 
 
 def the_login_of_the_cluster_applies():
@@ -117,20 +117,20 @@ def the_login_of_the_cluster_applies():
     mks("user", "add", "ann", "--role", "observer", "--password", stdin="correct horse battery\n")
     mks("user", "add", "admin", "--role", "admin")
     mks("access", "on")
-    shows("Use the token")
+    wait_for_text("Use the token")
     screenshot("login")
     press("ann", Keys.TAB, "correct horse", Keys.ENTER)
-    shows("wrong user name or password")
+    wait_for_text("wrong user name or password")
     press(" battery", Keys.ENTER)
-    shows("OK: 3 of 3")
+    wait_for_text("OK: 3 of 3")
     browser.get(f"{URL}/ui/#key?keyspace=carts&key=cart")
-    shows("[FORBIDDEN]")
+    wait_for_text("[FORBIDDEN]")
     tab_to("Log out")
     press(Keys.ENTER)
-    shows("Use the token")
+    wait_for_text("Use the token")
     tab_to("API token")
     press(mks("token", "create", "admin"), Keys.ENTER)
-    shows("2 of 2")
+    wait_for_text("2 of 2")
 
 
 mks("keyspace", "create", "carts", "--resolver", "keep-siblings")

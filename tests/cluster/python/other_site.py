@@ -1,4 +1,4 @@
-"""A page of another site writes, reads and watches. Its node has room for one watch.
+"""Writes, reads and watches a key from a page of another origin (CORS). The node allows only one watch.
 
 Usage: other_site.py ADDRESS_OF_THE_SITE URL_OF_THE_KEYSPACE
 """

@@ -1,4 +1,4 @@
-"""A client gets in with a token and with a certificate, and not without.
+"""Checks that a client authenticates with a token or a certificate, and is rejected without either.
 
 Usage: secure.py HOST:PORT[,HOST:PORT] CERTIFICATE_DIRECTORY TOKEN. The generated modules must be on PYTHONPATH.
 """

@@ -1,4 +1,4 @@
-"""A client on gRPC core that is given all nodes at once, as its documentation shows.
+"""Tests a gRPC core client whose target lists the addresses of all nodes, as the gRPC documentation shows.
 
 Usage: several_addresses.py HOST:PORT [HOST:PORT ...]. The directory with the generated modules must be on PYTHONPATH.
 """
@@ -14,7 +14,7 @@ DEADLINE_SECONDS = 10
 def main(addresses):
     key = kv_pb2.Key(partition_key=b"several")
     round_robin = ("grpc.service_config", '{"loadBalancingConfig": [{"round_robin": {}}]}')
-    # What the library sent as the authority before it left commas as they are.
+    # Older versions of the gRPC library send the authority with escaped commas.
     escaped = ("grpc.default_authority", "%2C".join(addresses))
     for options in ([], [round_robin], [escaped]):
         with grpc.insecure_channel("ipv4:" + ",".join(addresses), options=options) as channel:

@@ -1,4 +1,4 @@
-"""The largest values, and what is larger: through gRPC, and through HTTP with `requests`.
+"""Tests values at and above the size limit, through gRPC and through HTTP with `requests`.
 
 Usage: sizes.py HOST:PORT URL, the addresses of one node for gRPC and HTTP. The directory with the generated modules must be
 on PYTHONPATH.
@@ -28,7 +28,7 @@ def detail_of(error):
     from google.rpc import status_pb2
 
     trailers = dict(error.trailing_metadata())
-    # It travels as base64.
+    # The trailer is sent as base64.
     assert len(trailers["grpc-status-details-bin"]) * 4 // 3 < 4096, "clients drop longer headers"
     status = status_pb2.Status.FromString(trailers["grpc-status-details-bin"])
     detail = kv_pb2.ErrorDetail()
@@ -45,23 +45,23 @@ def refusal(call, request):
 
 
 def check_values(address):
-    """Answers are longer than the value in them: the library's own limit of 4 MiB is too low."""
+    """A response is longer than its value, so the library's default limit of 4 MiB is too low."""
     with grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 32 << 20)]) as channel:
         stub = kv_pb2_grpc.KvStub(channel)
         stub.Put(put(b"largest", VALUE_BYTES_MAX), timeout=DEADLINE_SECONDS)
         found = stub.Get(kv_pb2.GetRequest(key=key(b"largest")), timeout=DEADLINE_SECONDS)
         assert len(found.version.value) == VALUE_BYTES_MAX
-        # One byte more, and more than a whole message may have.
+        # One byte above the value limit, and a size above the message limit.
         for size in (VALUE_BYTES_MAX + 1, 30 << 20):
             assert refusal(stub.Put, put(b"largest", size)) == "TOO_LARGE", size
-        # The name of a keyspace comes back in the message, as far as headers can hold it.
+        # The error message repeats the keyspace name, truncated so that it fits into a header.
         unknown = kv_pb2.Key(keyspace="k" * 100_000, partition_key=b"k")
         assert refusal(stub.Get, kv_pb2.GetRequest(key=unknown)) == "UNKNOWN_KEYSPACE"
         check_session(stub)
 
 
 def check_session(stub):
-    """A message above the limit fails alone, and the session goes on."""
+    """A message above the limit fails, and the session continues."""
     frames = queue.Queue()
     responses = stub.Session(iter(frames.get, None), timeout=DEADLINE_SECONDS)
     results = (result for response in responses for result in response.results)

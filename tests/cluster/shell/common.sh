@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# What the scripts here share. Each gets the binary and an empty directory, and runs in namespaces of its own.
-# The exit code 77 says that this machine can't run the script.
+# Helpers for the scripts in this directory. Each script gets the binary and an empty directory, and runs in its own
+# namespaces.
+# The exit code 77 means that this machine can't run the script.
 # shellcheck disable=SC2034
 set -euo pipefail
 root=$(readlink -f "$(dirname "${BASH_SOURCE[0]}")/../../..") mks=$1 home=$2
