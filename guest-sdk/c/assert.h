@@ -1,4 +1,4 @@
-// What a plugin has of the header of this name. A failed assertion stops the plugin, and its text is the message.
+// The <assert.h> for plugins. A failed assertion traps, with the location and the condition as its message.
 #undef assert
 #ifdef NDEBUG
 #define assert(condition) ((void)0)

@@ -1,7 +1,7 @@
-// The library of a plugin in C: what its bindings and the compiler call, without a host below it.
+// A minimal C library for plugins. It provides the functions that the generated bindings and the compiler call.
 //
-// Memory is handed out front to back, and only the last block is taken back: a node gives a plugin a fresh instance for
-// every call, so that all of it is gone a moment later anyway.
+// `malloc` is a bump allocator, and `free` reclaims only the most recent block. That is sufficient, because a node
+// creates a new plugin instance for every call.
 
 #include <stdint.h>
 #include <stdlib.h>
@@ -9,18 +9,18 @@
 
 enum {
   PAGE_BYTES = 65536,
-  // The strictest type has this much. A block's size stands in as many bytes before it.
+  // The strictest alignment of any type. Each block is preceded by a header of this many bytes that stores its size.
   ALIGNMENT = 16,
 };
 
-// Where the linker ends what is there from the start.
+// The end of the static data, defined by the linker.
 extern unsigned char __heap_base;
-// Of the block that was handed out last; 0 before the first one.
+// The start and end address of the most recent block, or 0 before the first allocation.
 static uintptr_t last, end;
 
 static size_t *size_of(uintptr_t block) { return (size_t *)(block - ALIGNMENT); }
 
-// Makes `size` bytes from `block` on the last block, and asks for more pages where there are too few.
+// Records `size` bytes at `block` as the most recent block, and grows the memory if necessary.
 static void *place(uintptr_t block, size_t size) {
   if (size > UINTPTR_MAX - block - PAGE_BYTES) mks_fail("out of memory");
   uintptr_t there = __builtin_wasm_memory_size(0) * PAGE_BYTES;
@@ -53,26 +53,27 @@ void *realloc(void *block, size_t size) {
   return memcpy(malloc(size), block, old < size ? old : size);
 }
 
-// Bindings also free what was never allocated, such as the text of a literal.
+// Ignores any pointer but the most recent block. The bindings also free pointers that were never allocated, such as
+// string literals.
 void free(void *block) {
   if (block && (uintptr_t)block == last) end = last - ALIGNMENT;
 }
 
-// The host searches the memory for the message, between these marks.
+// Writes the message between marker bytes and traps. The host scans the memory for the markers.
 void mks_fail(const char *message) {
   static char text[1024];
   static const char begin[] = "\x01mks-panic\x02";
-  size_t start = sizeof begin - 1, size = strlen(message), room = sizeof text - start - 1;
-  if (size > room) size = room;
+  size_t start = sizeof begin - 1, size = strlen(message), capacity = sizeof text - start - 1;
+  if (size > capacity) size = capacity;
   memcpy(text, begin, start);
   memcpy(text + start, message, size);
   text[start + size] = 3;
-  // The compiler must not drop what it takes for unread.
+  // Prevents the compiler from removing the writes to `text` as dead stores.
   __asm__ volatile("" : : "r"(text) : "memory");
   __builtin_trap();
 }
 
-// Of the contract `author`. A plugin that does not print imports nothing.
+// The `print` function of author.wit. A plugin that never prints does not import it.
 __attribute__((import_module("my-key-store:author/debug@0.1.0"), import_name("print"))) void host_print(
     const char *line, size_t size);
 
@@ -80,7 +81,7 @@ void mks_print(const char *line) { host_print(line, strlen(line)); }
 
 void abort(void) { mks_fail("abort() was called"); }
 
-// The instructions of WebAssembly that copy and fill.
+// These builtins compile to the WebAssembly instructions memory.copy and memory.fill.
 void *memcpy(void *restrict to, const void *restrict from, size_t size) { return __builtin_memcpy(to, from, size); }
 
 void *memmove(void *to, const void *from, size_t size) { return __builtin_memmove(to, from, size); }

@@ -1,4 +1,4 @@
-// What a plugin has of the header of this name.
+// The subset of <string.h> that is available to plugins.
 #ifndef MKS_STRING_H
 #define MKS_STRING_H
 

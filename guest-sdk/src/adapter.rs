@@ -1,4 +1,4 @@
-//! Storage adapters: from the operator's options to the plan by which a node opens its native engine.
+//! Storage adapters, which turn the operator's options into a plan for opening a node's native storage engine.
 //!
 //! ```
 //! use mks_guest_sdk::adapter::{
@@ -39,12 +39,12 @@ use core::ops::RangeInclusive;
 
 pub use wit::{BadValue, Compression, Plan, Refusal, Sees, Tuning};
 
-/// One option that an adapter understands.
+/// The documentation of one configuration option.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OptionDoc {
-    /// Its name in the config file.
+    /// The option's name in the config file.
     pub name: &'static str,
-    /// What it does, its unit and its default, in one line for people.
+    /// One human-readable line with the option's purpose, unit and default.
     pub help: &'static str,
 }
 
@@ -54,19 +54,19 @@ pub const TUNING_OPTIONS: &[OptionDoc] = &[
     OptionDoc { name: "memtable", help: "a memtable is flushed at this size; a share of the memory budget by default" },
     OptionDoc {
         name: "separate_values_from",
-        help: "values of this size and above lie apart from their keys, or never",
+        help: "values of this size and above are stored apart from their keys, or never",
     },
     OptionDoc { name: "compression", help: "none or lz4" },
     OptionDoc { name: "workers", help: "threads for flushing and compaction, 2 to 64" },
 ];
 
-/// Memtables that are full at the same time, at most.
+/// The maximum number of memtables that are full at the same time.
 pub const MEMTABLES_FULL_MAX: u64 = 7;
 
 const KIB: u64 = 1 << 10;
 const TIB: u64 = 1 << 40;
 
-/// What the operator wrote, and how much memory there is.
+/// The operator's options for a plugin, and its memory budget.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     options: Vec<(String, String)>,
@@ -78,22 +78,22 @@ impl Config {
         Self { options, memory_budget }
     }
 
-    /// Bytes of memory that the cache and the memtables may take together.
+    /// Returns the combined memory limit of the block cache and the memtables, in bytes.
     #[must_use]
     pub fn memory_budget(&self) -> u64 {
         self.memory_budget
     }
 
-    /// The text of an option, if it was given.
+    /// Returns the trimmed text of an option, or `None` if the option is not set.
     #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         self.options.iter().find(|(option, _)| option == name).map(|(_, value)| value.trim())
     }
 
-    /// A size in bytes: `4096`, `64 KiB`, `32MiB`, `1 GiB`.
+    /// Parses an option as a size in bytes, such as `4096`, `64 KiB`, `32MiB` or `1 GiB`.
     ///
     /// # Errors
-    /// [`Refusal::BadValue`] when it is no size, or outside of `range`.
+    /// [`Refusal::BadValue`] if the text is not a size, or the size is outside `range`.
     pub fn size(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, Refusal> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match parse_size(text) {
@@ -106,10 +106,10 @@ impl Config {
         }
     }
 
-    /// A whole number.
+    /// Parses an option as an integer.
     ///
     /// # Errors
-    /// [`Refusal::BadValue`] when it is no number, or outside of `range`.
+    /// [`Refusal::BadValue`] if the text is not an integer, or the integer is outside `range`.
     pub fn number(&self, name: &str, range: RangeInclusive<u32>) -> Result<Option<u32>, Refusal> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match text.parse() {
@@ -118,10 +118,10 @@ impl Config {
         }
     }
 
-    /// One of several words.
+    /// Parses an option as one of the keywords in `choices`, and returns the value paired with that keyword.
     ///
     /// # Errors
-    /// [`Refusal::BadValue`] when it is none of them.
+    /// [`Refusal::BadValue`] if the text matches no keyword.
     pub fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Refusal> {
         let Some(text) = self.text(name) else { return Ok(None) };
         match choices.iter().find(|(word, _)| *word == text) {
@@ -133,10 +133,11 @@ impl Config {
         }
     }
 
-    /// `default` with what the [`TUNING_OPTIONS`] say in its place.
+    /// Returns `default`, overridden by any [`TUNING_OPTIONS`] that the operator has set.
     ///
     /// # Errors
-    /// [`Refusal::BadValue`] for a value that can't be, [`Refusal::Other`] for settings that contradict each other.
+    /// [`Refusal::BadValue`] for an invalid value. [`Refusal::Other`] if the cache and the memtables exceed the memory
+    /// budget.
     pub fn tuning(&self, default: Tuning) -> Result<Tuning, Refusal> {
         let separate = match self.text("separate_values_from") {
             Some("never") => None,
@@ -170,7 +171,7 @@ fn bad(option: &str, value: &str, expected: String) -> Refusal {
     Refusal::BadValue(BadValue { name: option.into(), value: value.into(), expected })
 }
 
-/// `64 KiB` is 65536; `None` when it is no size.
+/// Parses a size such as `64 KiB` into bytes. Returns `None` if the text is malformed or the size overflows.
 fn parse_size(text: &str) -> Option<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -185,7 +186,7 @@ fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// The largest unit that shows the size without a fraction.
+/// Formats a size in the largest unit that needs no fraction.
 fn show_size(bytes: u64) -> String {
     const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     match UNITS.iter().find(|(_, shift)| bytes != 0 && bytes.trailing_zeros() >= *shift) {
@@ -194,26 +195,26 @@ fn show_size(bytes: u64) -> String {
     }
 }
 
-/// A component in front of a native storage engine.
+/// A plugin that selects and configures a native storage engine.
 pub trait StorageAdapter {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// All options that it understands. Others are refused before [`Self::open`] is asked.
+    /// All options that the adapter accepts. The SDK rejects any other option before it calls [`Self::open`].
     const OPTIONS: &'static [OptionDoc];
 
-    /// Makes the plan.
+    /// Validates the configuration and returns the plan for opening the engine.
     ///
     /// # Errors
-    /// When there can be none; the node doesn't start and shows the reason.
+    /// If the configuration is invalid. The node reports the reason and does not start.
     fn open(config: &Config) -> Result<Plan, Refusal>;
 }
 
-/// Opens an adapter the way a node does, natively: for the tests of a plugin.
+/// Opens an adapter natively, through the same entry point that a node calls. For use in a plugin's tests.
 ///
 /// # Errors
-/// Those of the adapter, and [`Refusal::UnknownOption`].
+/// [`Refusal::UnknownOption`], or any error of [`StorageAdapter::open`].
 pub fn open<A: StorageAdapter>(options: &[(&str, &str)], memory_budget: u64) -> Result<Plan, Refusal> {
     <Exported<A> as wit::Guest>::open(wit::Config { options: owned(options), memory_budget })
 }
@@ -222,7 +223,7 @@ pub(crate) fn owned(options: &[(&str, &str)]) -> Vec<(String, String)> {
     options.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
 }
 
-/// Fits a [`StorageAdapter`] to the generated trait.
+/// Implements the generated `Guest` trait for a [`StorageAdapter`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
@@ -246,7 +247,7 @@ pub(crate) fn description(name: &str, version: &str, options: &[OptionDoc]) -> w
     }
 }
 
-/// Refuses an option that nobody has documented.
+/// Rejects the first option in `given` that is not listed in `known`.
 pub(crate) fn check_names(given: &[(String, String)], known: &[OptionDoc]) -> Result<(), Refusal> {
     let is_known = |name: &str| known.iter().any(|option| option.name == name);
     match given.iter().find(|(name, _)| !is_known(name)) {
@@ -255,9 +256,10 @@ pub(crate) fn check_names(given: &[(String, String)], known: &[OptionDoc]) -> Re
     }
 }
 
-/// Exports a type that implements [`adapter::StorageAdapter`](crate::adapter::StorageAdapter) as a component's adapter.
+/// Exports a type that implements [`adapter::StorageAdapter`](crate::adapter::StorageAdapter) as the component's
+/// adapter.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_storage_adapter {
     ($adapter:ty) => {
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_read_with_and_without_a_unit() {
+    fn sizes_are_parsed_with_and_without_a_unit() {
         let sizes = [("4096", 4096), ("64 KiB", 65536), ("32MiB", 32 << 20), ("1 GiB", 1 << 30), ("7 B", 7)];
         for (text, bytes) in sizes {
             assert_eq!(parse_size(text), Some(bytes), "{text}");
@@ -317,14 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn a_shown_size_reads_back() {
+    fn a_formatted_size_parses_to_the_same_size() {
         for bytes in [0, 1, 1023, 1024, 3 << 20, 1 << 40, u64::MAX] {
             assert_eq!(parse_size(&show_size(bytes)), Some(bytes));
         }
     }
 
     #[test]
-    fn without_options_the_defaults_hold() {
+    fn the_defaults_apply_without_options() {
         assert_eq!(tuning(&[]), Ok(DEFAULT));
     }
 
@@ -343,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_out_of_range_says_what_would_be_right() {
+    fn the_error_for_an_invalid_value_states_the_valid_range() {
         let Err(Refusal::BadValue(refusal)) = tuning(&[("workers", "65")]) else { panic!("accepted") };
         assert_eq!((refusal.name.as_str(), refusal.value.as_str()), ("workers", "65"));
         assert_eq!(refusal.expected, "a whole number from 2 to 64");

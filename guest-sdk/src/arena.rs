@@ -1,19 +1,19 @@
-//! The allocator of a plugin: memory is handed out front to back and taken back all at once.
+//! A bump allocator for plugins, which allocates sequentially and frees all memory at once.
 //!
-//! A call into a plugin allocates its arguments, its answer and little else, and drops all of it at the end. So the
-//! arena counts what is alive and starts again at the front when nothing is. A fresh instance never has to ask the
-//! host for memory before it has used up [`FRONT_BYTES`], which makes short calls two to three times as fast as the
-//! allocator of Rust's standard library does (that one grows the memory first).
+//! A plugin call allocates little besides its arguments and result, and drops everything when it ends. The arena counts
+//! live allocations and resets when the count reaches zero. A new plugin instance does not grow its memory until it has
+//! used [`FRONT_BYTES`]. This makes short calls two to three times as fast as with Rust's default allocator, which
+//! grows the memory first.
 //!
-//! What lives from call to call (a `static` cache, say) keeps the arena from starting again; a plugin that needs that
-//! exports itself without this allocator.
+//! An allocation that outlives a call, such as a `static` cache, prevents the reset. A plugin with such state must be
+//! exported without this allocator.
 
 use core::alloc::Layout;
 
-/// Bytes that are there from the start.
+/// The size of the arena's static buffer, which is available without growing the memory.
 pub const FRONT_BYTES: usize = 256 << 10;
 
-/// Addresses that are handed out front to back.
+/// An address range from which blocks are allocated sequentially.
 #[derive(Debug)]
 pub struct Region {
     start: usize,
@@ -22,16 +22,16 @@ pub struct Region {
 }
 
 impl Region {
-    /// All of `start..end` is free.
+    /// Creates an empty region that covers `start..end`.
     #[must_use]
     pub const fn new(start: usize, end: usize) -> Self {
         Self { start, next: start, end }
     }
 
-    /// The address of the next free place for `layout`, or how many bytes are missing.
+    /// Allocates a block for `layout` and returns its address.
     ///
     /// # Errors
-    /// The number of bytes by which `layout` goes beyond the end.
+    /// If the block does not fit, returns the number of missing bytes.
     #[inline]
     pub fn allocate(&mut self, layout: Layout) -> Result<usize, usize> {
         let address = self.next.checked_next_multiple_of(layout.align()).ok_or(usize::MAX)?;
@@ -43,8 +43,8 @@ impl Region {
         Ok(address)
     }
 
-    /// Makes the last thing that was handed out longer or shorter. False when `address` is not the last one, or when
-    /// there is no room.
+    /// Grows or shrinks the most recent allocation in place. Returns false if `address` is not the most recent
+    /// allocation, or if the new size does not fit.
     #[inline]
     pub fn resize_last(&mut self, address: usize, old_size: usize, new_size: usize) -> bool {
         let is_last = address >= self.start && address + old_size == self.next;
@@ -55,7 +55,7 @@ impl Region {
         is_last && fits
     }
 
-    /// Everything is free again.
+    /// Frees all allocations.
     #[inline]
     pub fn reset(&mut self) {
         self.next = self.start;
@@ -76,13 +76,14 @@ mod wasm {
 
     struct State {
         front: Region,
-        /// Grown from the host when the front is used up. One piece, because nobody else grows the memory.
+        /// The memory added with `memory.grow` once `front` is full. It is contiguous, because only the arena grows the
+        /// memory.
         back: Region,
-        /// Allocations that have not been given back.
+        /// The number of allocations that have not been freed.
         alive: usize,
     }
 
-    /// See the [module](super).
+    /// The global bump allocator that the export macros install. It resets when no allocation is live.
     pub struct Arena {
         front: UnsafeCell<[u64; FRONT_BYTES / 8]>,
         state: UnsafeCell<State>,
@@ -92,7 +93,7 @@ mod wasm {
     unsafe impl Sync for Arena {}
 
     impl Arena {
-        /// An empty arena.
+        /// Creates an empty arena.
         pub const fn new() -> Self {
             Self {
                 front: UnsafeCell::new([0; FRONT_BYTES / 8]),
@@ -133,7 +134,7 @@ mod wasm {
                 Ok(address) => return Some(address),
                 Err(missing) => missing,
             };
-            // Alignment can push the first piece of a new region further, so one alignment is added.
+            // The first block of a new region may need padding, so reserve `align` extra bytes.
             let pages = missing.checked_add(layout.align())?.div_ceil(PAGE_BYTES);
             let old_end = memory_size(0) * PAGE_BYTES;
             if memory_grow(0, pages) == usize::MAX {
@@ -147,8 +148,8 @@ mod wasm {
         }
     }
 
-    // SAFETY: every piece lies within memory that belongs to the arena, is aligned, and overlaps no other living piece:
-    // regions only go forward until nothing is alive.
+    // SAFETY: every block is aligned and inside the arena's memory. Live blocks never overlap, because a region only
+    // advances until all allocations are freed.
     unsafe impl GlobalAlloc for Arena {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
             let state = self.state();
@@ -174,9 +175,9 @@ mod wasm {
             {
                 return old;
             }
-            // SAFETY: the caller promises that `new_size` is valid for the alignment.
+            // SAFETY: the caller guarantees that `new_size` is valid for the alignment.
             let new = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
-            // SAFETY: `old` is alive and as long as `layout` says; the new piece is apart from it.
+            // SAFETY: `old` is a live block of `layout.size()` bytes, and the new block does not overlap it.
             unsafe {
                 let to = self.alloc(new);
                 if !to.is_null() {
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_aligned_and_apart() {
+    fn blocks_are_aligned_and_do_not_overlap() {
         let mut region = Region::new(3, 100);
         assert_eq!(region.allocate(layout(1, 1)), Ok(3));
         assert_eq!(region.allocate(layout(8, 8)), Ok(8));
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_region_says_how_much_is_missing_and_stays_as_it_was() {
+    fn a_full_region_returns_the_missing_bytes_and_is_unchanged() {
         let mut region = Region::new(0, 16);
         assert_eq!(region.allocate(layout(20, 4)), Err(4));
         assert_eq!(region.allocate(layout(16, 4)), Ok(0));
@@ -215,10 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_piece_is_resized_and_only_within_the_region() {
+    fn only_the_last_block_is_resized_and_only_within_the_region() {
         let mut region = Region::new(0, 32);
-        let first = region.allocate(layout(8, 8)).expect("room");
-        let second = region.allocate(layout(8, 8)).expect("room");
+        let first = region.allocate(layout(8, 8)).expect("the block fits");
+        let second = region.allocate(layout(8, 8)).expect("the block fits");
         assert!(!region.resize_last(first, 8, 4));
         assert!(region.resize_last(second, 8, 24));
         assert!(!region.resize_last(second, 24, 25));
@@ -228,9 +229,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_region_starts_at_the_front() {
+    fn a_reset_region_allocates_from_its_start() {
         let mut region = Region::new(8, 32);
-        region.allocate(layout(24, 8)).expect("room");
+        region.allocate(layout(24, 8)).expect("the block fits");
         region.reset();
         assert_eq!(region.allocate(layout(24, 8)), Ok(8));
     }

@@ -1,4 +1,5 @@
-//! Bytes of states: one form for each value, so that equal states are equal bytes.
+//! A canonical binary encoding for data type states. Each value has exactly one encoding, so equal states have equal
+//! bytes.
 //!
 //! ```
 //! use mks_guest_sdk::codec::{Reader, Writer};
@@ -15,7 +16,7 @@
 
 use core::fmt;
 
-/// These bytes are not what was expected.
+/// A decoding error, with a description of the problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Malformed(pub &'static str);
 
@@ -33,18 +34,18 @@ impl From<Malformed> for String {
     }
 }
 
-/// Puts bytes together.
+/// Encodes values into a byte buffer.
 #[derive(Clone, Debug, Default)]
 pub struct Writer(Vec<u8>);
 
 impl Writer {
-    /// One byte.
+    /// Appends one byte.
     pub fn byte(&mut self, byte: u8) -> &mut Self {
         self.0.push(byte);
         self
     }
 
-    /// A number in as few bytes as it needs: seven bits each, the lowest first.
+    /// Appends an unsigned LEB128 varint: seven bits per byte, least significant first.
     pub fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
             self.0.push(0x80 | (number & 0x7F) as u8);
@@ -54,49 +55,49 @@ impl Writer {
         self
     }
 
-    /// A length and as many bytes.
+    /// Appends bytes, prefixed with their length as a varint.
     pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
         self
     }
 
-    /// Bytes alone; the reader must know how many.
+    /// Appends bytes without a length prefix. The reader must know the length.
     pub fn raw(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    /// What was written.
+    /// Returns the encoded bytes.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         self.0
     }
 }
 
-/// Takes bytes apart, front to back.
+/// Decodes values from a byte slice, in the order in which a [`Writer`] appended them.
 #[derive(Clone, Debug)]
 pub struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// From the first byte on.
+    /// Creates a reader at the start of `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self(bytes)
     }
 
-    /// One byte.
+    /// Reads one byte.
     ///
     /// # Errors
-    /// At the end.
+    /// If the input has ended.
     pub fn byte(&mut self) -> Result<u8, Malformed> {
         self.raw(1).map(|bytes| bytes[0])
     }
 
-    /// See [`Writer::number`].
+    /// Reads a varint written by [`Writer::number`].
     ///
     /// # Errors
-    /// At the end, beyond 64 bits, or when fewer bytes would have done.
+    /// If the input ends early, the number exceeds 64 bits, or the encoding is longer than necessary.
     pub fn number(&mut self) -> Result<u64, Malformed> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
@@ -114,41 +115,43 @@ impl<'a> Reader<'a> {
         Err(Malformed("a number beyond 64 bits"))
     }
 
-    /// See [`Writer::bytes`].
+    /// Reads length-prefixed bytes written by [`Writer::bytes`].
     ///
     /// # Errors
-    /// When there are fewer bytes than the length says.
+    /// If the length prefix is malformed or exceeds the remaining input.
     pub fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let length = usize::try_from(self.number()?).map_err(|_| Malformed("a length beyond the end"))?;
         self.raw(length)
     }
 
-    /// The same as text.
+    /// Reads a length-prefixed UTF-8 string written by [`Writer::bytes`].
     ///
     /// # Errors
-    /// Also when it is no UTF-8.
+    /// If [`Self::bytes`] fails, or the bytes are not valid UTF-8.
     pub fn text(&mut self) -> Result<&'a str, Malformed> {
         core::str::from_utf8(self.bytes()?).map_err(|_| Malformed("a text that is no UTF-8"))
     }
 
-    /// See [`Writer::raw`].
+    /// Reads exactly `length` bytes written by [`Writer::raw`].
     ///
     /// # Errors
-    /// When there are fewer.
+    /// If fewer than `length` bytes remain.
     pub fn raw(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
         let (bytes, rest) = self.0.split_at_checked(length).ok_or(Malformed("it ends too early"))?;
         self.0 = rest;
         Ok(bytes)
     }
 
-    /// True when everything was read.
+    /// Returns true if all input has been read.
     #[must_use]
     pub const fn is_at_end(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Checks that all input has been read.
+    ///
     /// # Errors
-    /// When something is left.
+    /// If unread bytes remain.
     pub const fn end(&self) -> Result<(), Malformed> {
         if self.0.is_empty() { Ok(()) } else { Err(Malformed("bytes after the end")) }
     }
@@ -180,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read() {
+    fn values_round_trip() {
         for number in [0, 1, 127, 128, 300, 1 << 35, u64::MAX] {
             let mut writer = Writer::default();
             writer.number(number).byte(7).bytes(b"xyz");
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_one_form_only() {
+    fn only_the_canonical_encoding_of_a_number_is_accepted() {
         let numbers: [&[u8]; 4] = [&[0x80, 0], &[0xFF, 0x80, 0], &[0xFF; 10], &[0x80]];
         for bytes in numbers {
             assert!(Reader::new(bytes).number().is_err(), "{bytes:?}");
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_end_and_bytes_after_it_are_malformed() {
+    fn truncated_input_invalid_utf8_and_trailing_bytes_are_malformed() {
         assert!(Reader::new(&[5, 1, 2]).bytes().is_err());
         assert!(Reader::new(&[0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 1, 0]).bytes().is_err());
         assert!(Reader::new(&[2, 0xC3, 0x28]).text().is_err());

@@ -1,8 +1,8 @@
-//! Data types: values that clients change by operations, and that replicas merge.
+//! Conflict-free replicated data types (CRDTs): values that clients change with operations and that replicas merge.
 //!
-//! The author writes how an operation changes a state, as the *delta* that it adds, and how two states join. The SDK
-//! does the rest: the new state is the join of the old one and the delta, so an update can only inflate, and owners may
-//! be sent the delta alone.
+//! A plugin defines the *delta* that an operation adds to a state, and the join of two states. The SDK computes the new
+//! state as the join of the old state and the delta. Every update is therefore inflationary, and a node can replicate
+//! the delta alone.
 //!
 //! ```
 //! use mks_guest_sdk::codec::{Malformed, Reader, Writer};
@@ -53,121 +53,129 @@ use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
 use crate::codec::{Malformed, Reader, Writer};
 use core::marker::PhantomData;
 
-/// Who updates, and when: the only entropy that an update gets.
+/// The unique id (dot) and the time of an update. An update has no other source of uniqueness or time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Context {
-    /// Dot: the node that runs the update.
+    /// The id of the node that runs the update.
     pub node: u64,
-    /// Dot: which opening of that node's data directory.
+    /// The node's incarnation. It changes each time the node starts, and after the node has lost or dropped records.
     pub incarnation: u64,
-    /// Dot: grows from update to update of this node and incarnation, with gaps.
+    /// Increases with each update by this node and incarnation. The counters of one key have gaps.
     pub counter: u64,
-    /// Hybrid logical clock of the host.
+    /// The host's hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub now: u64,
 }
 
 impl Context {
-    /// Who updates: one (node, incarnation) updates a key one at a time, from a state that holds all its earlier
-    /// updates.
+    /// Returns the actor that runs the update. Each actor updates a key sequentially, starting from a state that
+    /// includes all its earlier updates.
     #[must_use]
     pub const fn actor(&self) -> Actor {
         (self.node, self.incarnation)
     }
 }
 
-/// Node and incarnation.
+/// The source of an update: a (node, incarnation) pair.
 pub type Actor = (u64, u64);
 
-/// A state that replicas hold, also one that says little: a delta. The default is that of a key that is not there.
+/// The replicated state of a data type. Deltas use the same type. `Default` gives the state of a key that does not
+/// exist.
 pub trait State: Default + Clone {
-    /// The least state that holds both: commutative, associative, and joining what is there already changes nothing.
+    /// Merges `other` into `self`, giving the smallest state that includes both. The join must be commutative,
+    /// associative and idempotent.
     fn join(&mut self, other: Self);
 
-    /// The bytes, in the one form that this state has: sorted, no hash map's order.
+    /// Encodes the state canonically: equal states must produce equal bytes. Write collections in sorted order, never
+    /// in hash map order.
     fn write(&self, out: &mut Writer);
 
+    /// Decodes a state written by [`Self::write`].
+    ///
     /// # Errors
-    /// When the bytes are no state.
+    /// If the bytes are not a valid state.
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
 }
 
-/// What an operation did.
+/// The result of a successful operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change<S> {
-    /// What it adds to the state.
+    /// The delta that the SDK joins into the state.
     pub delta: S,
-    /// What the client is told.
+    /// The reply for the client that sent the operation.
     pub reply: Option<Vec<u8>>,
 }
 
 impl<S> Change<S> {
-    /// A change that tells the client nothing.
+    /// Creates a change without a reply for the client.
     pub const fn silent(delta: S) -> Self {
         Self { delta, reply: None }
     }
 }
 
-/// A replicated data type.
+/// A conflict-free replicated data type (CRDT).
 pub trait DataType {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// What replicas hold.
+    /// The state that each replica stores for a key.
     type State: State;
 
-    /// What `op` adds to `state`.
+    /// Computes the delta that the operation `op` adds to `state`.
     ///
     /// # Errors
-    /// About the operation, in words for the client that sent it.
+    /// If the operation is invalid. The client receives the error text.
     fn update(context: &Context, state: &Self::State, op: &[u8]) -> Result<Change<Self::State>, String>;
 
-    /// Answers a question. The empty one asks for the whole value, as people would read it.
+    /// Evaluates a client's query against `state`. An empty `question` requests the whole value in human-readable form.
     ///
     /// # Errors
-    /// About the question, in words for the client.
+    /// If the query is invalid. The client receives the error text.
     fn query(state: &Self::State, question: &[u8]) -> Result<Vec<u8>, String>;
 
-    /// An operation such as clients send, for the law checker; equal seeds must give equal operations.
-    /// [`crate::Random`] helps. `None`: it makes its own, which [`Self::update`] may refuse.
+    /// Generates a typical operation for the law checker, for example with [`crate::Random`]. The same seed must give
+    /// the same operation. If the result is `None`, the checker generates bytes itself, which [`Self::update`] may
+    /// reject.
     fn sample(seed: u64) -> Option<Vec<u8>> {
         let _ = seed;
         None
     }
 }
 
-/// A state that can be compared without being shipped.
+/// A state that can be compared with a peer's state without transferring either in full.
 pub trait Summary: State {
-    /// What this state holds, in few bytes.
+    /// Returns a compact summary of this state, which a peer passes to [`Self::diff`].
     fn summary(&self) -> Vec<u8>;
 
-    /// What a peer with this summary lacks; `None` when it lacks nothing.
+    /// Returns the part of this state that a peer is missing, given the peer's summary. Returns `None` if the peer is
+    /// missing nothing.
     ///
     /// # Errors
-    /// When the bytes are no summary.
+    /// If `summary` is malformed.
     fn diff(&self, summary: &[u8]) -> Result<Option<Self>, Malformed>;
 }
 
-/// An operation of the form `word` or `word rest`, as the standard data types take them.
+/// Splits an operation or query of the form `word` or `word rest` at its first space. The built-in data types use this
+/// syntax.
 ///
 /// # Errors
-/// When it is no text.
+/// If `op` is not valid UTF-8.
 pub fn command(op: &[u8]) -> Result<(&str, &str), String> {
     let text = core::str::from_utf8(op).map_err(|_| "operations and questions are text in UTF-8")?;
     Ok(text.split_once(' ').unwrap_or((text, "")))
 }
 
-/// The bytes of a state.
+/// Returns the canonical encoding of a state.
 pub fn encode<S: State>(state: &S) -> Vec<u8> {
     let mut writer = Writer::default();
     state.write(&mut writer);
     writer.finish()
 }
 
-/// The state of bytes, which must be in the one form that it has.
+/// Decodes a state from its canonical encoding.
 ///
 /// # Errors
-/// When they are no state, or another form of it.
+/// If the bytes are not a valid state, or if encoding the state again gives different bytes.
 pub fn decode<S: State>(bytes: &[u8]) -> Result<S, Malformed> {
     let mut reader = Reader::new(bytes);
     let state = S::read(&mut reader)?;
@@ -175,7 +183,7 @@ pub fn decode<S: State>(bytes: &[u8]) -> Result<S, Malformed> {
     if encode(&state) == bytes { Ok(state) } else { Err(Malformed("not the form in which this state is written")) }
 }
 
-/// What every world of data types asks for, in plain types.
+/// The functions of a data type on encoded states, shared by the component's exports and the native test kit.
 pub(crate) struct Plain<D>(PhantomData<D>);
 
 pub(crate) struct PlainEffect {
@@ -212,7 +220,7 @@ impl<D: DataType> Plain<D> {
     }
 }
 
-/// Fits a [`DataType`] to the generated traits.
+/// Implements the generated `Guest` traits for a [`DataType`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<D>(PhantomData<D>);
@@ -256,9 +264,9 @@ impl<D: DataType<State: Summary>> crdt_delta::Guest for Exported<D> {
     }
 }
 
-/// Exports a type that implements [`data_type::DataType`](crate::data_type::DataType) as a component's data type.
+/// Exports a type that implements [`data_type::DataType`](crate::data_type::DataType) as the component's data type.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_data_type {
     ($data_type:ty) => {
@@ -277,7 +285,10 @@ macro_rules! export_data_type {
     };
 }
 
-/// The same for a data type whose state is a [`data_type::Summary`](crate::data_type::Summary).
+/// Exports a data type whose state implements [`data_type::Summary`](crate::data_type::Summary), including its
+/// `summary` and `diff` functions.
+///
+/// Use it once per crate, instead of `export_data_type!`. On native targets, it only checks the trait bounds.
 #[macro_export]
 macro_rules! export_delta_data_type {
     ($data_type:ty) => {

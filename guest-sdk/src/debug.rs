@@ -1,6 +1,6 @@
-//! Lines for the author of a plugin.
+//! Debug output for plugin authors.
 
-/// Shows a line in `mks plugin check`, `compare` and `bench`, and in native tests. On a node it does nothing.
+/// Prints a line in `mks plugin check`, `compare` and `bench`, and in native tests. On a node, the call has no effect.
 pub fn print(line: &str) {
     #[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
     crate::bindings::author::my_key_store::author::debug::print(line);

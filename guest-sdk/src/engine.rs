@@ -1,4 +1,4 @@
-//! Storage engines: an ordered map for each table of a node, kept in a directory of files.
+//! Storage engines, which store each table of a node as an ordered map in a directory of files.
 //!
 //! ```
 //! use mks_guest_sdk::adapter::OptionDoc;
@@ -67,8 +67,8 @@
 //! # Ok::<(), Failure>(())
 //! ```
 //!
-//! What an engine promises is checked natively, over made-up histories with crashes in them, by
-//! [`assert_engine`](crate::testing::assert_engine); this one would not pass.
+//! [`assert_engine`](crate::testing::assert_engine) checks an engine natively on generated histories that include
+//! crashes. The example above would fail that check, because it persists nothing.
 
 use crate::adapter::{Config, OptionDoc, Refusal, check_names};
 use crate::bindings::storage_engine::exports::my_key_store::storage_engine::engine as wit;
@@ -83,33 +83,45 @@ use std::rc::Rc;
 pub use files::Error as FileError;
 pub use wit::{Failure, Figures};
 
-/// What an entry of a page costs beside its key and value, bytes: a page of empty ones ends as well.
+/// The bytes that each entry counts towards the page limit besides its key and value. This bounds pages of empty
+/// entries.
 const ENTRY_BYTES: usize = 16;
 
-/// The directory of an engine: see `storage-engine.wit` for what each call promises.
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "the contract says it")]
+/// The private directory of an engine. The `files` interface in `storage-engine.wit` specifies the guarantees of each
+/// call.
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "documented in storage-engine.wit")]
 pub trait Files {
+    /// Returns the names of all files, sorted.
     fn names(&self) -> Result<Vec<String>, FileError>;
+    /// Creates an empty file.
     fn create(&self, name: &str) -> Result<(), FileError>;
+    /// Returns the size of a file in bytes.
     fn length(&self, name: &str) -> Result<u64, FileError>;
+    /// Reads exactly `length` bytes, starting at `offset`.
     fn read(&self, name: &str, offset: u64, length: u32) -> Result<Vec<u8>, FileError>;
+    /// Appends bytes to a file. After an error, the file has its previous length.
     fn append(&self, name: &str, bytes: &[u8]) -> Result<(), FileError>;
+    /// Truncates a file to `length` bytes.
     fn cut(&self, name: &str, length: u64) -> Result<(), FileError>;
+    /// Renames a file. An existing file named `to` is replaced.
     fn rename(&self, name: &str, to: &str) -> Result<(), FileError>;
+    /// Deletes a file.
     fn remove(&self, name: &str) -> Result<(), FileError>;
+    /// Makes the contents of a file durable (fsync).
     fn sync(&self, name: &str) -> Result<(), FileError>;
+    /// Makes the creation, renaming and removal of files durable (fsync of the directory).
     fn sync_names(&self) -> Result<(), FileError>;
 }
 
-/// What an engine is opened with.
+/// The arguments of [`StorageEngine::open`].
 pub struct Opening {
-    /// The operator's options, and the memory that there is as [`Config::memory_budget`].
+    /// The operator's options. [`Config::memory_budget`] is the memory limit of the plugin instance.
     pub config: Config,
-    /// Tables are counted from 0.
+    /// The number of tables. Tables are numbered from 0.
     pub tables: u8,
-    /// There are no files yet. Where this is false, an empty directory is damage.
+    /// True if the store is new and has no files. If false, an empty directory means that the store is damaged.
     pub is_new: bool,
-    /// The engine's own directory.
+    /// The engine's private directory.
     pub files: Rc<dyn Files>,
 }
 
@@ -119,21 +131,22 @@ impl fmt::Debug for Opening {
     }
 }
 
-/// One change of a batch.
+/// One change in a [`Batch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "they are what they are called")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Change<'a> {
+    /// Sets a key to a value.
     Put {
         table: u8,
         key: &'a [u8],
         value: &'a [u8],
     },
-    /// Absent is fine.
+    /// Deletes a key, if it exists.
     Delete {
         table: u8,
         key: &'a [u8],
     },
-    /// Every key in `start..end`.
+    /// Deletes every key in `start..end`.
     DeleteRange {
         table: u8,
         start: &'a [u8],
@@ -141,12 +154,12 @@ pub enum Change<'a> {
     },
 }
 
-/// Changes that happen together or not at all, in order.
+/// A list of changes that an engine must apply atomically and in order.
 #[derive(Debug)]
 pub struct Batch(pub(crate) wit::Batch);
 
 impl Batch {
-    /// The changes.
+    /// Iterates over the changes in order.
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
         let wit::Batch { kinds, tables, keys, key_ends, values, ends } = &self.0;
         let rows = rows(keys, key_ends).zip(rows(values, ends));
@@ -180,7 +193,7 @@ impl<'a> FromIterator<Change<'a>> for Batch {
     }
 }
 
-/// The rows of a column.
+/// Splits the concatenated bytes in `column` into rows at the offsets in `ends`.
 pub(crate) fn rows<'a>(column: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item = &'a [u8]> {
     let mut start = 0;
     ends.iter().map(move |end| {
@@ -190,31 +203,31 @@ pub(crate) fn rows<'a>(column: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item 
     })
 }
 
-/// Memory of a component ends long before this does.
+/// Returns the end offset of the last row. It always fits in a `u32`, because a component's memory is far below 4 GiB.
 fn end_of(column: &[u8]) -> u32 {
     u32::try_from(column.len()).unwrap_or(u32::MAX)
 }
 
-/// Which keys of which table are asked for.
+/// A range of keys in one table.
 #[derive(Clone, Copy, Debug)]
 pub struct Range<'a> {
-    /// The table.
+    /// The number of the table.
     pub table: u8,
-    /// The first key that belongs to it.
+    /// The inclusive lower bound.
     pub start: &'a [u8],
-    /// The first key behind it; none is the end of the table.
+    /// The exclusive upper bound, or `None` for the end of the table.
     pub end: Option<&'a [u8]>,
 }
 
 impl Range<'_> {
-    /// Whether a key lies in it.
+    /// Returns true if `key` is within the bounds of the range.
     #[must_use]
     pub fn holds(&self, key: &[u8]) -> bool {
         self.start <= key && self.end.is_none_or(|end| key < end)
     }
 }
 
-/// What a scan finds, up to a number of bytes.
+/// Collects the entries of a scan, up to a size limit.
 #[derive(Debug)]
 pub struct Page {
     found: wit::Page,
@@ -229,8 +242,8 @@ impl Page {
         Self { found, bytes: 0, bytes_max: bytes_max as usize }
     }
 
-    /// Adds the next entry. False: it was the last one that fits, and the scan ends here.
-    #[must_use = "a scan ends with the page"]
+    /// Adds the next entry. Returns false if the page is full after this entry, in which case the scan must stop.
+    #[must_use = "the scan must stop when the page is full"]
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.found.keys.extend_from_slice(key);
         self.found.key_ends.push(end_of(&self.found.keys));
@@ -242,53 +255,60 @@ impl Page {
     }
 }
 
-/// A storage engine. An instance is one store; it gets one call at a time.
+/// A storage engine plugin. One instance serves one store, and the host makes one call at a time.
 pub trait StorageEngine: Sized + 'static {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`. Who has the same name opens the same files.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`. Engines with the same name open each other's files,
+    /// so an incompatible file format needs a new name.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// All options that it understands. Others are refused before [`Self::open`] is asked.
+    /// All options that the engine accepts. The SDK rejects any other option before it calls [`Self::open`].
     const OPTIONS: &'static [OptionDoc];
-    /// The tables as they were at some time.
+    /// A snapshot of all tables.
     type View;
 
-    /// Opens what is in the files, or makes them.
+    /// Opens the store from its files, or creates the files of a new store.
     ///
     /// # Errors
-    /// When there can be no store; what was there stays as it is.
+    /// If the store cannot be opened. The existing data must remain unchanged.
     fn open(opening: Opening) -> Result<Self, Failure>;
 
-    /// Applies a batch: all or nothing, whatever dies on the way. All of it is in the files afterwards; the node syncs.
+    /// Applies a batch atomically, even if the process or the machine crashes during the call. The whole batch must be
+    /// in the files when this function returns. The node syncs the files.
     ///
     /// # Errors
-    /// Nothing of it was applied, except after [`Failure::Broken`].
+    /// If the batch cannot be written. No change may have been applied, unless the error is [`Failure::Broken`].
     fn write(&mut self, batch: &Batch) -> Result<(), Failure>;
 
-    /// The tables as they are now; later batches don't show in it. It is dropped when nobody reads it any more.
+    /// Takes a snapshot of all tables, which later batches must not affect. The SDK drops it when the node closes the
+    /// view.
     fn view(&mut self) -> Self::View;
 
-    /// The value of a key, now or in a view.
+    /// Returns the value of a key in `view`, or the current value if `view` is `None`.
     ///
     /// # Errors
-    /// When the disk does not give it back.
+    /// If the value cannot be read from disk.
     fn get(&mut self, view: Option<&Self::View>, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, Failure>;
 
-    /// Puts the entries of a range on a page, in the order of their keys, until that is full.
+    /// Pushes the entries of `range` onto `page` in key order, until the page is full.
     ///
     /// # Errors
-    /// When the disk does not give them back.
+    /// If an entry cannot be read from disk.
     fn scan(&mut self, view: &Self::View, range: Range<'_>, page: &mut Page) -> Result<(), Failure>;
 
-    /// Cheap: asked after each batch.
+    /// Returns the engine's statistics. It should be cheap, because the host calls it after each batch.
     fn figures(&self) -> Figures;
 
-    /// Work that can wait, in a slice that moves about so many bytes. True: there is more to do. Urgent: the disk is
-    /// about full, and clients are refused until space is given back, whatever that costs. No bytes: there is no room
-    /// for copies, so only what needs none can be given back.
+    /// Runs one step of background work, such as compaction. Returns true if more work remains.
+    ///
+    /// The step should move about `bytes` bytes. If `bytes` is 0, the disk has no space for copies. The engine may then
+    /// only reclaim space that needs no copying.
+    ///
+    /// `is_urgent` means that the disk is nearly full and the node rejects client writes. The engine should then
+    /// reclaim space at any cost.
     ///
     /// # Errors
-    /// When it could not be done. It is asked for again later.
+    /// If the step fails. The node retries later.
     fn maintain(&mut self, _bytes: u32, _is_urgent: bool) -> Result<bool, Failure> {
         Ok(false)
     }
@@ -311,7 +331,7 @@ impl From<FileError> for Failure {
     }
 }
 
-/// An engine that is open, as the contract speaks to it.
+/// An open engine and its open views. Its methods mirror the `engine` interface of the contract.
 #[doc(hidden)]
 pub struct Running<E: StorageEngine> {
     engine: E,
@@ -325,7 +345,7 @@ impl<E: StorageEngine> fmt::Debug for Running<E> {
     }
 }
 
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "the contract says it")]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "documented in storage-engine.wit")]
 impl<E: StorageEngine> Running<E> {
     pub fn open(config: wit::Config, files: Rc<dyn Files>) -> Result<Self, Failure> {
         let wit::Config { options, memory_bytes, tables, is_new } = config;
@@ -368,24 +388,23 @@ impl<E: StorageEngine> Running<E> {
     }
 }
 
-/// Where a component keeps its one engine.
+/// Gives access to the component's single engine. `export_storage_engine!` implements it with a thread-local variable.
 #[doc(hidden)]
 pub trait Home {
-    /// The engine.
     type Engine: StorageEngine;
 
-    /// Lends it out; there is none before it was opened.
+    /// Calls `work` with the engine, which is `None` until the host has called `open`.
     fn with<T>(work: impl FnOnce(&mut Option<Running<Self::Engine>>) -> T) -> T;
 }
 
-/// Fits a [`StorageEngine`] to the generated trait.
+/// Implements the generated `Guest` trait for a [`StorageEngine`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<H>(PhantomData<H>);
 
 impl<H: Home> Exported<H> {
     fn running<T>(work: impl FnOnce(&mut Running<H::Engine>) -> T) -> T {
-        H::with(|running| work(running.as_mut().expect("a node opens an engine before it asks for anything else")))
+        H::with(|running| work(running.as_mut().expect("the host calls `open` first")))
     }
 }
 
@@ -434,7 +453,7 @@ impl<H: Home> wit::Guest for Exported<H> {
     }
 }
 
-/// The directory that the node serves.
+/// Implements [`Files`] with the host's `files` import.
 struct OfNode;
 
 impl Files for OfNode {
@@ -479,9 +498,9 @@ impl Files for OfNode {
     }
 }
 
-/// Exports a type that implements [`engine::StorageEngine`](crate::engine::StorageEngine) as a component.
+/// Exports a type that implements [`engine::StorageEngine`](crate::engine::StorageEngine) as the component's engine.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_storage_engine {
     ($engine:ty) => {

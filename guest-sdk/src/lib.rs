@@ -1,7 +1,7 @@
-//! What a plugin of my-key-store is written with: one trait and one export macro per kind of plugin.
+//! The Rust SDK for my-key-store plugins: one trait and one export macro per kind of plugin.
 //!
-//! A plugin is a small library crate (`crate-type = ["cdylib", "rlib"]`) that implements a trait, exports it with one
-//! macro, and is tested with plain `cargo test`, without any WebAssembly:
+//! A plugin is a small library crate (`crate-type = ["cdylib", "rlib"]`) that implements a trait and exports it with a
+//! macro. Its tests run natively with `cargo test`, without WebAssembly:
 //!
 //! ```
 //! use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
@@ -21,23 +21,24 @@
 //! mks_guest_sdk::export_resolver!(Biggest);
 //! ```
 //!
-//! Whether a plugin keeps the laws that make replicas agree is checked natively as well, over made-up histories, by the
-//! module [`testing`]: `mks_guest_sdk::testing::assert_resolver::<Biggest>()`.
+//! Replicas converge only if a plugin obeys certain laws, such as commutativity. The [`testing`] module checks them
+//! natively on generated histories: `mks_guest_sdk::testing::assert_resolver::<Biggest>()`.
 //!
 //! | kind | trait | macro | contract in `proto/plugin` |
 //! |---|---|---|---|
-//! | settles conflicts by metadata | [`resolver::Resolver`] | [`export_resolver!`] | `resolver.wit` |
-//! | settles conflicts by values | [`values::ValueResolver`] | [`export_value_resolver!`] | `resolver.wit` |
-//! | is changed by operations | [`data_type::DataType`] | [`export_data_type!`] | `datatype.wit` |
-//! | the same, compared by summaries | [`data_type::Summary`] | [`export_delta_data_type!`] | `datatype.wit` |
-//! | configures an engine | [`adapter::StorageAdapter`] | [`export_storage_adapter!`] | `storage-adapter.wit` |
-//! | sees values on their way to an engine | [`value_adapter::ValueAdapter`] | [`export_value_adapter!`] | the same |
-//! | is an engine | [`engine::StorageEngine`] | [`export_storage_engine!`] | `storage-engine.wit` |
+//! | resolver by metadata | [`resolver::Resolver`] | [`export_resolver!`] | `resolver.wit` |
+//! | resolver by values | [`values::ValueResolver`] | [`export_value_resolver!`] | `resolver.wit` |
+//! | data type (CRDT) | [`data_type::DataType`] | [`export_data_type!`] | `datatype.wit` |
+//! | data type with summaries | [`data_type::Summary`] | [`export_delta_data_type!`] | `datatype.wit` |
+//! | storage adapter | [`adapter::StorageAdapter`] | [`export_storage_adapter!`] | `storage-adapter.wit` |
+//! | value adapter | [`value_adapter::ValueAdapter`] | [`export_value_adapter!`] | `storage-adapter.wit` |
+//! | storage engine | [`engine::StorageEngine`] | [`export_storage_engine!`] | `storage-engine.wit` |
 //!
-//! The target is `wasm32-unknown-unknown`, whose standard library asks the host for nothing: a node refuses a plugin
-//! that imports a clock, random numbers or files, but for the one directory of an engine. The export macros also
-//! install [an allocator](arena) that suits short calls (an engine lives long, and gets none), and do nothing outside
-//! of WebAssembly.
+//! Plugins are built for `wasm32-unknown-unknown`, whose standard library imports nothing from the host. A node rejects
+//! a plugin that imports a clock, randomness or files. The exception is the private directory of a storage engine.
+//!
+//! The export macros also install a [bump allocator](arena) that suits short calls. Storage engines are long-lived and
+//! keep the default allocator. On native targets, the macros export nothing.
 
 pub mod adapter;
 pub mod arena;

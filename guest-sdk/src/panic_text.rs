@@ -1,15 +1,16 @@
-//! Leaves the message of a panic in memory, where the host looks for it: a plugin has no import that could write.
+//! Installs a panic hook that leaves the panic message in linear memory. The host scans the memory for the message
+//! after a trap, because a plugin has no stderr.
 
 use std::panic;
 
-/// Runs before the first exported function of an instance.
+/// Installs the panic hook before the first exported function of a plugin instance runs.
 #[used]
 #[unsafe(link_section = ".init_array")]
-static KEEP: extern "C" fn() = keep;
+static INSTALL_HOOK: extern "C" fn() = install_hook;
 
-extern "C" fn keep() {
+extern "C" fn install_hook() {
     panic::set_hook(Box::new(|info| {
-        // The instance ends here, so the text may stay for ever.
+        // Leak the message so that the host can find it. The panic ends this plugin instance anyway.
         core::mem::forget(format!("\u{1}mks-panic\u{2}{info}\u{3}"));
     }));
 }

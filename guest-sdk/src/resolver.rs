@@ -1,48 +1,48 @@
-//! Resolvers: which of the versions of a key that nobody has superseded is kept.
+//! Resolvers that use metadata to choose among concurrent versions of a key.
 //!
-//! A resolver sees what is known *about* the versions (who wrote them, when, how big, which hash) and not their values.
-//! All owners of a key must come to the same answer, so the answer must depend on the versions alone: not on their
-//! order, nor on what the resolver was asked before, nor on the order in which a `HashMap` happens to iterate.
+//! A [`Resolver`] sees the coordinator, timestamp, size and hash of each version, but not its value. All replicas of a
+//! key must reach the same verdict, so the verdict must depend only on the versions. It must not depend on their order,
+//! on earlier calls, or on the iteration order of a `HashMap`.
 
 use crate::bindings::resolver::exports::my_key_store::resolver::resolve::{Columns, Guest};
 use crate::bindings::resolver::my_key_store::common::types::Info;
 use core::marker::PhantomData;
 use core::ops::Range;
 
-/// Bit of the column `marks`: the version is a delete.
+/// The bit in the `marks` column that is set for a tombstone.
 const TOMBSTONE: u8 = 1;
-/// The answer "keep them all" of the contract.
+/// The result of `by-metadata` that keeps all versions.
 const KEEP_ALL: u32 = 0xFFFF_FFFE;
 
-/// What is known about one version.
+/// The metadata of one version in a conflict. `node`, `incarnation` and `counter` form its dot, a unique id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sibling {
-    /// The node that coordinated the write.
+    /// The id of the node that coordinated the write.
     pub node: u64,
-    /// Which opening of that node's data directory.
+    /// The coordinator's incarnation, which changes each time that node starts.
     pub incarnation: u64,
-    /// The number of the write within that opening, from 1.
+    /// The sequence number of the write within the coordinator's incarnation, starting at 1.
     pub counter: u64,
-    /// Hybrid logical clock: 48 bits of Unix milliseconds, then 16 bits of counter.
+    /// The timestamp of the write, from a hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub written: u64,
-    /// Bytes of the value; 0 for a delete.
+    /// The size of the value in bytes, or 0 for a tombstone.
     pub size: u32,
-    /// The version is a delete.
+    /// True if the version is a delete.
     pub tombstone: bool,
-    /// Hash of the value: equal digests, equal values.
+    /// The hash of the value. A resolver may treat values with equal digests as equal.
     pub digest: u64,
 }
 
-/// What to do with a conflict.
+/// The resolution of a conflict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Keep this version alone: its position within the conflict, from 0.
+    /// Keep only the version at this zero-based index in the conflict.
     Keep(usize),
-    /// Keep all of them; the reader gets siblings.
+    /// Keep all versions. Readers receive them as siblings.
     KeepAll,
 }
 
-/// The versions of one key, of which none supersedes another, in the order of their dots.
+/// The concurrent versions of one key, sorted by dot. No version supersedes another.
 #[derive(Clone, Copy)]
 pub struct Conflict<'a> {
     nodes: &'a [u64],
@@ -60,7 +60,7 @@ impl core::fmt::Debug for Conflict<'_> {
     }
 }
 
-/// One answer per conflict of a batch.
+/// Calls `answer` for each conflict of a batch and collects the results.
 pub(crate) fn answers(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u32) -> Vec<u32> {
     let mut start = 0;
     let each = |&end: &u32| {
@@ -71,7 +71,7 @@ pub(crate) fn answers(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u
     batch.ends.iter().map(each).collect()
 }
 
-/// The number that stands for a verdict in the contract.
+/// Encodes a verdict as a result of the contract's `by-metadata`.
 pub(crate) fn number(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Keep(index) => u32::try_from(index).expect("a position within a list of less than 2^32 rows"),
@@ -93,24 +93,24 @@ impl<'a> Conflict<'a> {
         }
     }
 
-    /// Number of versions.
+    /// Returns the number of versions.
     #[must_use]
     #[inline]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// True when there is no version at all, which a node never asks about.
+    /// Returns true if the conflict has no versions. A node never passes an empty conflict.
     #[must_use]
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// The version at `index`, from 0.
+    /// Returns the version at the zero-based `index`.
     ///
     /// # Panics
-    /// When `index` is not below [`Self::len`].
+    /// If `index` is not less than [`Self::len`].
     #[must_use]
     #[inline]
     pub fn get(&self, index: usize) -> Sibling {
@@ -125,15 +125,15 @@ impl<'a> Conflict<'a> {
         }
     }
 
-    /// All versions, in the order of their dots.
+    /// Iterates over the versions in dot order.
     #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Sibling> + use<'a> {
         let conflict = *self;
         (0..self.len()).map(move |index| conflict.get(index))
     }
 
-    /// Keeps the version with the greatest key. Versions with equal keys are told apart by their dots, so that the
-    /// answer never depends on the order in which they came.
+    /// Keeps the version for which `key` returns the greatest value. The higher dot wins a tie, so the verdict does not
+    /// depend on the order of arrival.
     #[must_use]
     #[inline]
     pub fn keep_max_by_key<K: Ord>(&self, mut key: impl FnMut(&Sibling) -> K) -> Verdict {
@@ -143,7 +143,7 @@ impl<'a> Conflict<'a> {
             .map_or(Verdict::KeepAll, |(index, _)| Verdict::Keep(index))
     }
 
-    /// Keeps the version with the least key; see [`Self::keep_max_by_key`].
+    /// Keeps the version for which `key` returns the smallest value. The higher dot wins a tie.
     #[must_use]
     #[inline]
     pub fn keep_min_by_key<K: Ord>(&self, mut key: impl FnMut(&Sibling) -> K) -> Verdict {
@@ -151,18 +151,18 @@ impl<'a> Conflict<'a> {
     }
 }
 
-/// A conflict policy.
+/// A conflict resolution policy that uses only the metadata of the versions.
 pub trait Resolver {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
 
-    /// Settles one conflict of two or more versions. A panic is no verdict: the node then keeps all versions.
+    /// Resolves a conflict of two or more versions. If this function panics, the node keeps all versions.
     fn settle(conflict: Conflict<'_>) -> Verdict;
 }
 
-/// Settles conflicts the way a node asks for them, natively: for the tests of a plugin.
+/// Resolves a batch of conflicts natively, through the same entry point that a node calls. For use in a plugin's tests.
 ///
 /// ```
 /// # use mks_guest_sdk::resolver::{self, Conflict, Resolver, Sibling, Verdict};
@@ -205,7 +205,7 @@ fn columns(conflicts: &[&[Sibling]]) -> Columns {
     }
 }
 
-/// Fits a [`Resolver`] to the generated trait.
+/// Implements the generated `Guest` trait for a [`Resolver`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<R>(PhantomData<R>);
@@ -220,9 +220,9 @@ impl<R: Resolver> Guest for Exported<R> {
     }
 }
 
-/// Exports a type that implements [`resolver::Resolver`](crate::resolver::Resolver) as a component's resolver.
+/// Exports a type that implements [`resolver::Resolver`](crate::resolver::Resolver) as the component's resolver.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_resolver {
     ($resolver:ty) => {
@@ -264,19 +264,19 @@ mod tests {
     }
 
     #[test]
-    fn every_conflict_of_a_batch_gets_its_own_answer() {
+    fn every_conflict_of_a_batch_gets_its_own_verdict() {
         let conflicts: [&[Sibling]; 3] = [&[sized(1, 5), sized(2, 9)], &[sized(1, 0), sized(2, 0)], &[sized(3, 1)]];
         assert_eq!(settle::<Biggest>(&conflicts), [Verdict::Keep(1), Verdict::KeepAll, Verdict::Keep(0)]);
     }
 
     #[test]
-    fn equal_keys_are_told_apart_by_dot_and_not_by_order() {
+    fn ties_are_broken_by_dot_and_not_by_order() {
         let (a, b) = (sized(1, 7), sized(2, 7));
         assert_eq!(settle::<Biggest>(&[&[a, b], &[b, a]]), [Verdict::Keep(1), Verdict::Keep(0)]);
     }
 
     #[test]
-    fn the_least_key_can_be_kept_as_well() {
+    fn keep_min_by_key_keeps_the_smallest_key() {
         let columns = [sized(1, 7), sized(2, 3), sized(3, 3)];
         struct Smallest;
         impl Resolver for Smallest {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn no_conflicts_no_answers() {
+    fn an_empty_batch_has_no_verdicts_and_an_empty_conflict_keeps_all() {
         assert_eq!(settle::<Biggest>(&[]), []);
         assert_eq!(settle::<Biggest>(&[&[]]), [Verdict::KeepAll]);
     }

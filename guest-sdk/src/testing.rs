@@ -1,6 +1,6 @@
-//! The native test kit: the laws, and a few replicas to play with, in plain `cargo test`.
+//! The native test kit for plugins: law checks and simulated replicas that run under `cargo test`.
 //!
-//! The checks run the same histories as `mks plugin check` does against the component.
+//! The checks generate the same histories that `mks plugin check` runs against the compiled component.
 //!
 //! ```
 //! # use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
@@ -29,61 +29,69 @@ use mks_laws::{Answer, DataType as TestedType, Effect, Life, Resolver as Tested,
 pub use engine::{Opened, assert_engine, check_engine};
 pub use mks_laws::{Broken, Disk, Law, Options, Passed};
 
-/// Looks for a history in which a resolver breaks a law.
+/// Searches for a history in which a resolver violates a law.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_resolver<R: Resolver>(options: &Options) -> Result<Passed, Box<Broken>> {
     mks_laws::check_resolver(&ByMetadata::<R>(PhantomData), options)
 }
 
-/// The same for a resolver that looks at values.
+/// Searches for a history in which a value resolver violates a law.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_value_resolver<R: ValueResolver>(options: &Options) -> Result<Passed, Box<Broken>> {
     mks_laws::check_resolver(&ByValue::<R>(PhantomData), options)
 }
 
-/// The same for a data type.
+/// Searches for a history in which a data type violates a law.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Broken>> {
     mks_laws::check_data_type(&Native::<D> { diff: None, kind: PhantomData }, options)
 }
 
-/// The same for a data type with summaries.
+/// Searches for a history in which a data type violates a law, including the law for [`Summary`].
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_delta_data_type<D: DataType<State: Summary>>(options: &Options) -> Result<Passed, Box<Broken>> {
     mks_laws::check_data_type(&Native::<D> { diff: Some(diff::<D>), kind: PhantomData }, options)
 }
 
+/// Asserts that a resolver passes [`check_resolver`] with the default [`Options`].
+///
 /// # Panics
-/// With the smallest counterexample, when the resolver breaks a law.
+/// If the resolver violates a law. The message shows the smallest counterexample found.
 #[track_caller]
 pub fn assert_resolver<R: Resolver>() {
     passed(check_resolver::<R>(&Options::default()));
 }
 
+/// Asserts that a value resolver passes [`check_value_resolver`] with the default [`Options`].
+///
 /// # Panics
-/// With the smallest counterexample, when the resolver breaks a law.
+/// If the resolver violates a law. The message shows the smallest counterexample found.
 #[track_caller]
 pub fn assert_value_resolver<R: ValueResolver>() {
     passed(check_value_resolver::<R>(&Options::default()));
 }
 
+/// Asserts that a data type passes [`check_data_type`] with the default [`Options`].
+///
 /// # Panics
-/// With the smallest counterexample, when the data type breaks a law, or when it refuses all of its own samples.
+/// If the data type violates a law, or rejects every generated operation.
 #[track_caller]
 pub fn assert_data_type<D: DataType>() {
     passed(check_data_type::<D>(&Options::default()));
 }
 
+/// Asserts that a data type passes [`check_delta_data_type`] with the default [`Options`].
+///
 /// # Panics
-/// As [`assert_data_type`] does.
+/// If the data type violates a law, or rejects every generated operation.
 #[track_caller]
 pub fn assert_delta_data_type<D: DataType<State: Summary>>() {
     passed(check_delta_data_type::<D>(&Options::default()));
@@ -99,7 +107,7 @@ fn passed(result: Result<Passed, Box<Broken>>) {
     }
 }
 
-/// One replica of a value of type `D`, for tests that tell a story.
+/// A simulated replica of one key of data type `D`, for scenario tests.
 ///
 /// ```
 /// # use mks_guest_sdk::data_type::{Change, Context, DataType, State};
@@ -142,17 +150,17 @@ impl<D> fmt::Debug for Replica<D> {
 }
 
 impl<D: DataType> Replica<D> {
-    /// An empty replica on a node.
+    /// Creates an empty replica on the node with this id.
     #[must_use]
     pub fn new(node: u64) -> Self {
         let next = Context { node, incarnation: 1, counter: 1, now: 1_700_000_000_000 << 16 };
         Self { next, state: None, kind: PhantomData }
     }
 
-    /// Applies an operation and says what the client would be told.
+    /// Applies an operation and returns the reply for the client.
     ///
     /// # Errors
-    /// Those of the data type.
+    /// If the data type rejects the operation.
     pub fn apply(&mut self, op: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, String> {
         let PlainEffect { state, reply, .. } = Plain::<D>::update(&self.next, self.state.as_deref(), op.as_ref())?;
         self.next.counter += 1;
@@ -161,29 +169,29 @@ impl<D: DataType> Replica<D> {
         Ok(reply)
     }
 
-    /// Asks a question; a key that is not there has the default state.
+    /// Evaluates a query. An empty replica uses the default state.
     ///
     /// # Errors
-    /// Those of the data type, and when the answer is no text.
+    /// If the data type rejects the query, or the result is not valid UTF-8.
     pub fn query(&self, question: impl AsRef<[u8]>) -> Result<String, String> {
         let default = encode(&D::State::default());
         let answer = Plain::<D>::query(self.state.as_deref().unwrap_or(&default), question.as_ref())?;
         String::from_utf8(answer).map_err(|error| error.to_string())
     }
 
-    /// Takes in what another replica holds.
+    /// Merges the state of `other` into this replica.
     ///
     /// # Panics
-    /// When the states don't merge.
+    /// If the data type cannot decode one of the states.
     pub fn merge(&mut self, other: &Self) {
         let states: Vec<&Vec<u8>> = self.state.iter().chain(&other.state).collect();
         if !states.is_empty() {
-            self.state = Some(Plain::<D>::merge(&states).expect("states of the type itself"));
+            self.state = Some(Plain::<D>::merge(&states).expect("a data type can merge its own states"));
         }
         self.next.now = self.next.now.max(other.next.now);
     }
 
-    /// The bytes that it holds.
+    /// Returns the encoded state, or `None` if the replica is empty.
     #[must_use]
     pub fn state(&self) -> Option<&[u8]> {
         self.state.as_deref()
@@ -234,7 +242,7 @@ impl<R: Resolver> Tested for ByMetadata<R> {
 
 struct ByValue<R>(PhantomData<R>);
 
-/// A [`ValueResolver`]'s first half, as a resolver by metadata.
+/// Adapts [`ValueResolver::by_metadata`] to the [`Resolver`] trait.
 struct FirstHalf<R>(PhantomData<R>);
 
 impl<R: ValueResolver> Resolver for FirstHalf<R> {
@@ -242,7 +250,7 @@ impl<R: ValueResolver> Resolver for FirstHalf<R> {
     const VERSION: &'static str = R::VERSION;
 
     fn settle(conflict: resolver::Conflict<'_>) -> Verdict {
-        // A row that is never there stands for "ask by value".
+        // An out-of-range index signals that the conflict must be resolved by value.
         R::by_metadata(conflict).unwrap_or(Verdict::Keep(conflict.len()))
     }
 }

@@ -1,10 +1,10 @@
-//! Adapters that see values: what they make of a value is what the engine keeps.
+//! Value adapters, which transform values before the storage engine stores them, for example to compress or encrypt.
 //!
 //! ```
 //! use mks_guest_sdk::adapter::{Config, OptionDoc, Refusal};
 //! use mks_guest_sdk::value_adapter::{Opened, Row, Secrets, Started, Unreadable, ValueAdapter};
 //!
-//! /// Turns every bit, so that nobody who looks over a shoulder reads a value.
+//! /// Inverts every bit, so that stored values are not readable at a glance.
 //! struct Negative;
 //!
 //! impl ValueAdapter for Negative {
@@ -36,9 +36,9 @@
 //! # Ok::<(), Refusal>(())
 //! ```
 //!
-//! What a node stores depends on nothing but the arguments: a call may come in a fresh instance or in a warm one, and
-//! values that were stored years ago come back to the code of today. So [`Started::form`] says which form that is, and
-//! a new version of the code that leaves values in another form must say another one.
+//! The stored bytes must depend only on the arguments, because the host may use a new or a reused plugin instance. An
+//! adapter must also read values that its earlier versions stored. [`Started::form`] names the stored format, and a
+//! version that changes the format must report a new name.
 
 use crate::adapter::{Compression, Config, OptionDoc, Plan, Refusal, Sees, Tuning, check_names, description, owned};
 use crate::bindings::seeing::exports::my_key_store::storage_adapter::values as wit;
@@ -46,25 +46,26 @@ use crate::bindings::storage_adapter::exports::my_key_store::storage_adapter::ad
 use core::fmt;
 use core::marker::PhantomData;
 
-/// What the node needs to know before values come.
+/// The result of [`ValueAdapter::start`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Started {
-    /// Handed to each later call; kept in memory only.
+    /// Opaque bytes that the host passes to every `pack` and `unpack` call. The node never writes them to disk.
     pub settings: Vec<u8>,
-    /// The form in which values are left: 1 to 128 printable ASCII characters. Who says the same can read them.
+    /// The name of the stored format: 1 to 128 printable ASCII characters. Adapters with the same format name must be
+    /// able to read each other's values.
     pub form: String,
-    /// Random bytes that each row of [`ValueAdapter::pack`] gets, at most 64.
+    /// The number of random bytes that [`ValueAdapter::pack`] needs for each row, at most 64.
     pub random_bytes: u32,
 }
 
 impl fmt::Debug for Started {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The settings may hold a key.
+        // Omit `settings`, which may contain an encryption key.
         f.debug_struct("Started").field("form", &self.form).finish_non_exhaustive()
     }
 }
 
-/// The contents of the files that the operator's config names as secrets: 32 bytes each.
+/// The secrets from the files that the node's config lists. Each secret has 32 bytes.
 pub struct Secrets(Vec<(String, Vec<u8>)>);
 
 impl fmt::Debug for Secrets {
@@ -74,16 +75,17 @@ impl fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// The secret of this name.
+    /// Returns the secret with this name, if it is configured.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, secret)| &secret[..])
     }
 
-    /// Refuses what nobody asks for: a secret under a wrong name would be taken for missing.
+    /// Rejects any secret that is not listed in `names`. Otherwise a misspelled secret would look like a missing
+    /// secret.
     ///
     /// # Errors
-    /// [`Refusal::Other`] with the name.
+    /// [`Refusal::Other`] with the name of the unexpected secret.
     pub fn only(&self, names: &[&str]) -> Result<(), Refusal> {
         match self.0.iter().find(|(name, _)| !names.contains(&name.as_str())) {
             Some((name, _)) if names.is_empty() => Err(Refusal::Other(format!("it takes no secret, and got `{name}`"))),
@@ -93,57 +95,57 @@ impl Secrets {
     }
 }
 
-/// One value.
+/// One value to pack or unpack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
-    /// What tells it from all others of the store. Empty unless the adapter sees keys.
+    /// Identifies the value uniquely within the store. Empty unless [`ValueAdapter::SEES_KEYS`] is true.
     pub name: &'a [u8],
-    /// The value, or what [`ValueAdapter::pack`] made of it.
+    /// The original value in [`ValueAdapter::pack`], or the stored bytes in [`ValueAdapter::unpack`].
     pub value: &'a [u8],
-    /// [`Started::random_bytes`] of them when it is packed, none when it is unpacked.
+    /// In `pack`, [`Started::random_bytes`] fresh random bytes. Empty in `unpack`.
     pub random: &'a [u8],
 }
 
-/// Why there is no value.
+/// The reason why a stored value cannot be unpacked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreadable {
-    /// The bytes are not what was packed, or belong to another name.
+    /// The bytes are corrupt, or were packed under a different row name.
     Damaged,
-    /// They say that they were packed under another key, or in another form than [`Started::form`]: damage as well,
-    /// but counted apart.
+    /// The bytes claim a different encryption key, or a format other than [`Started::form`]. The node treats this as
+    /// corruption too, but counts it separately.
     Foreign,
 }
 
-/// A component that stands between values and an engine.
+/// A plugin that transforms the values that a storage engine stores.
 pub trait ValueAdapter {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// All options that it understands. Others are refused before [`Self::start`] is asked.
+    /// All options that the adapter accepts. The SDK rejects any other option before it calls [`Self::start`].
     const OPTIONS: &'static [OptionDoc];
-    /// Whether rows have names.
+    /// Whether the host fills in [`Row::name`], which contains the value's table and key.
     const SEES_KEYS: bool;
-    /// What the rows of one call may share, tables and buffers; `()` where there is nothing.
+    /// Working memory shared by the rows of one call, such as lookup tables and buffers. Use `()` if none is needed.
     type Scratch: Default;
 
-    /// Reads the operator's options and secrets.
+    /// Validates the operator's options and secrets when the node starts.
     ///
     /// # Errors
-    /// When they can't be used; the node doesn't start and shows the reason.
+    /// If the options or secrets are invalid. The node reports the reason and does not start.
     fn start(config: &Config, secrets: &Secrets) -> Result<Started, Refusal>;
 
-    /// Appends to `out` what the engine shall keep in the place of a value: at most 1,024 bytes more than that.
+    /// Encodes a value and appends the bytes to store to `out`. They may be at most 1,024 bytes longer than the value.
     fn pack(settings: &[u8], row: Row<'_>, scratch: &mut Self::Scratch, out: &mut Vec<u8>);
 
-    /// Appends the value to `out`. Any bytes may come.
+    /// Decodes stored bytes and appends the original value to `out`. It must handle arbitrary input.
     ///
     /// # Errors
-    /// When they are no value; what was appended then does not count.
+    /// If the bytes cannot be decoded. The SDK then discards anything that this call appended to `out`.
     fn unpack(settings: &[u8], row: Row<'_>, scratch: &mut Self::Scratch, out: &mut Vec<u8>) -> Result<(), Unreadable>;
 }
 
-/// An adapter that has read its options, natively: for the tests of a plugin.
+/// A started value adapter that runs natively. For use in a plugin's tests.
 pub struct Opened<A> {
     started: Started,
     adapter: PhantomData<A>,
@@ -156,10 +158,10 @@ impl<A: ValueAdapter> fmt::Debug for Opened<A> {
 }
 
 impl<A: ValueAdapter> Opened<A> {
-    /// Starts an adapter the way a node does.
+    /// Starts an adapter with the given options and secrets, as a node does.
     ///
     /// # Errors
-    /// Those of the adapter, and [`Refusal::UnknownOption`].
+    /// [`Refusal::UnknownOption`], or any error of [`ValueAdapter::start`].
     pub fn start(options: &[(&str, &str)], secrets: &[(&str, &[u8])]) -> Result<Self, Refusal> {
         let options = owned(options);
         check_names(&options, A::OPTIONS)?;
@@ -168,7 +170,7 @@ impl<A: ValueAdapter> Opened<A> {
         Ok(Self { started, adapter: PhantomData })
     }
 
-    /// What it said of itself.
+    /// Returns the result of [`ValueAdapter::start`].
     #[must_use]
     pub fn started(&self) -> &Started {
         &self.started
@@ -185,7 +187,7 @@ impl<A: ValueAdapter> Opened<A> {
     /// Unpacks one value.
     ///
     /// # Errors
-    /// When the bytes are none that the adapter packed under this name.
+    /// If the adapter cannot decode the bytes under this name.
     pub fn unpack(&self, name: &[u8], value: &[u8]) -> Result<Vec<u8>, Unreadable> {
         let mut out = Vec::new();
         let row = Row { name, value, random: &[] };
@@ -193,12 +195,13 @@ impl<A: ValueAdapter> Opened<A> {
     }
 }
 
-/// Fits a [`ValueAdapter`] to the generated traits.
+/// Implements the generated `Guest` traits for a [`ValueAdapter`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// What a plan must say and nobody follows: the next adapter names the engine.
+/// A placeholder for the plan's required `tuning` field. The node ignores it, because the next adapter selects the
+/// engine.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,
@@ -227,7 +230,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
     }
 
     fn pack(settings: Vec<u8>, rows: wit::Rows) -> wit::Packed {
-        // Enough for what most adapters add, so that the answer is not moved while it grows.
+        // 64 extra bytes per row cover the overhead of most adapters, which avoids reallocation.
         let mut values = Vec::with_capacity(rows.values.len() + rows.ends.len() * 64);
         let mut ends = Vec::with_capacity(rows.ends.len());
         let mut scratch = A::Scratch::default();
@@ -260,7 +263,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
     }
 }
 
-/// Memory of a component ends long before this does.
+/// Returns the end offset of the last row. It always fits in a `u32`, because a component's memory is far below 4 GiB.
 fn end_of(values: &[u8]) -> u32 {
     u32::try_from(values.len()).unwrap_or(u32::MAX)
 }
@@ -292,9 +295,10 @@ pub(crate) fn in_words(refusal: Refusal) -> String {
     }
 }
 
-/// Exports a type that implements [`value_adapter::ValueAdapter`](crate::value_adapter::ValueAdapter) as a component.
+/// Exports a type that implements [`value_adapter::ValueAdapter`](crate::value_adapter::ValueAdapter) as the
+/// component's adapter.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_value_adapter {
     ($adapter:ty) => {
@@ -318,7 +322,8 @@ macro_rules! export_value_adapter {
 mod tests {
     use super::*;
 
-    /// Appends the name and the random bytes, and can't read what does not end so.
+    /// A test adapter that appends the random bytes, the settings and the row name to each value. `unpack` checks the
+    /// last two.
     struct Labels;
 
     impl ValueAdapter for Labels {
@@ -347,7 +352,7 @@ mod tests {
         }
     }
 
-    /// Name, value and random bytes.
+    /// The name, value and random bytes of a row.
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {
@@ -372,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_cannot_be_read_is_empty_and_spoils_no_other() {
+    fn an_unreadable_row_is_empty_and_does_not_affect_other_rows() {
         let rows =
             columns(&[(b"a", b"one12\x07a", b""), (b"b", b"x", b""), (b"c", b"yc", b""), (b"d", b"12\x07d", b"")]);
         let unpacked = <Exported<Labels> as wit::Guest>::unpack(vec![7], rows);
@@ -383,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_or_an_option_that_nobody_asks_for_is_refused_by_name() {
+    fn an_unknown_secret_or_option_is_rejected_by_name() {
         let refused = Opened::<Labels>::start(&[], &[("key", b"x")]).map(|_| ());
         assert_eq!(refused, Err(Refusal::Other("it takes no secret, and got `key`".into())));
         let refused = Opened::<Labels>::start(&[("level", "9")], &[]).map(|_| ());

@@ -1,4 +1,4 @@
-//! Resolvers that look at values: they choose by what was written, or merge it.
+//! Resolvers that read the values of concurrent versions, to choose among them or merge them.
 //!
 //! ```
 //! use mks_guest_sdk::values::{Outcome, Siblings, ValueResolver};
@@ -30,42 +30,43 @@ use crate::bindings::settling::my_key_store::resolver::siblings as host;
 use crate::resolver::{Conflict, Sibling, Verdict, answers, number};
 use core::marker::PhantomData;
 
-/// The answer "ask by value" of the contract.
+/// The result of `by-metadata` that makes the host call `by-value`.
 const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
 
-/// When conflicts are settled.
+/// When a node runs a [`ValueResolver`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Moment {
-    /// On every owner, as soon as versions meet: the store holds the outcome, which meets late copies of what it was
-    /// made of. The laws are those of a join.
+    /// Each replica resolves a conflict as soon as it has concurrent versions, and stores the result. The result may
+    /// later conflict with delayed copies of its own inputs. The resolver must therefore be commutative, associative
+    /// and idempotent.
     #[default]
     AtWrite,
-    /// For a reader, whose next write replaces the siblings that the store has kept. The outcome must only be a
-    /// function.
+    /// Replicas store all siblings, and each read returns the resolved result. The reader's next write replaces the
+    /// siblings. The resolver only has to be deterministic.
     AtRead,
 }
 
-/// What becomes of a conflict.
+/// The resolution of a conflict by a [`ValueResolver`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Keep this version alone: its position, from 0.
+    /// Keep only the version at this zero-based index.
     Keep(usize),
-    /// Keep these, at least one, in ascending order.
+    /// Keep the versions at these indexes. The list must be non-empty and strictly ascending.
     KeepSome(Vec<usize>),
-    /// Keep all of them.
+    /// Keep all versions as siblings.
     KeepAll,
-    /// A new value in place of all of them; at most as long as all of them together and 64 KiB more.
+    /// Replace all versions with this value. Its size is limited to the combined size of all values, plus 64 KiB.
     Merged(Vec<u8>),
 }
 
-/// Where the values of one conflict are.
+/// Provides the key and the values of one conflict.
 pub(crate) trait Source {
     fn key(&self) -> Vec<u8>;
     fn value(&self, row: u32) -> Vec<u8>;
     fn read(&self, row: u32, offset: u32, max_len: u32) -> Vec<u8>;
 }
 
-/// In the host, behind the sandbox wall.
+/// Reads values from the host through the `siblings` import.
 struct Host;
 
 impl Source for Host {
@@ -82,7 +83,7 @@ impl Source for Host {
     }
 }
 
-/// In memory, for tests.
+/// Reads values from slices, for native tests.
 struct Given<'a> {
     key: &'a [u8],
     values: &'a [&'a [u8]],
@@ -104,7 +105,7 @@ impl Source for Given<'_> {
     }
 }
 
-/// The versions of one key, of which none supersedes another, in the order of their dots, and their values.
+/// The concurrent versions of one key, sorted by dot, with access to their values.
 #[derive(Clone, Copy)]
 pub struct Siblings<'a> {
     versions: &'a [Sibling],
@@ -118,44 +119,47 @@ impl core::fmt::Debug for Siblings<'_> {
 }
 
 impl<'a> Siblings<'a> {
-    /// Number of versions.
+    /// Returns the number of versions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.versions.len()
     }
 
-    /// True when there is no version at all, which a node never asks about.
+    /// Returns true if there are no versions. A node never passes an empty conflict.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty()
     }
 
-    /// What is known about them.
+    /// Returns the metadata of all versions.
     #[must_use]
     pub fn versions(&self) -> &'a [Sibling] {
         self.versions
     }
 
-    /// The key, without its keyspace.
+    /// Returns the key of the conflict, without its keyspace.
     #[must_use]
     pub fn key(&self) -> Vec<u8> {
         self.source.key()
     }
 
-    /// The value at `row`, from 0; empty for a delete. Each call copies it from the node and counts towards a limit of
-    /// four times all values.
+    /// Returns the value of the version at the zero-based index `row`. The value of a tombstone is empty.
+    ///
+    /// Each call copies the value from the host. In total, a resolver may read four times the combined size of the
+    /// values, plus 64 KiB.
     ///
     /// # Panics
-    /// When there is no such row.
+    /// If `row` is out of range.
     #[must_use]
     pub fn value(&self, row: usize) -> Vec<u8> {
         self.source.value(position(row))
     }
 
-    /// Up to `max_len` bytes of a value from `offset`: for long values whose front decides.
+    /// Returns up to `max_len` bytes of the value at index `row`, starting at `offset`. Use it to avoid copying a long
+    /// value when a header is enough.
     ///
     /// # Panics
-    /// When there is no such row.
+    /// If `row` is out of range.
     #[must_use]
     pub fn read(&self, row: usize, offset: u32, max_len: u32) -> Vec<u8> {
         self.source.read(position(row), offset, max_len)
@@ -166,47 +170,48 @@ fn position(row: usize) -> u32 {
     u32::try_from(row).expect("a position within a list of less than 2^32 rows")
 }
 
-/// A conflict policy that may look at values.
+/// A conflict resolution policy that can read and merge values.
 pub trait ValueResolver {
-    /// 1 to 64 characters out of a-z, 0-9 and `-`.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
     const NAME: &'static str;
-    /// For people; `env!("CARGO_PKG_VERSION")` suits.
+    /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// When conflicts are settled.
+    /// Whether conflicts are resolved on write or on read.
     const WHEN: Moment = Moment::AtWrite;
 
-    /// An answer where the values could not change it, the same one as [`Self::by_value`] gives. `None`: they could.
+    /// A fast path that resolves a conflict without reading values. The verdict must match the outcome of
+    /// [`Self::by_value`]. Return `None` if the outcome depends on the values.
     fn by_metadata(conflict: Conflict<'_>) -> Option<Verdict> {
         let _ = conflict;
         None
     }
 
-    /// Settles one conflict of two or more versions. A panic is no outcome: the node then keeps all versions.
+    /// Resolves a conflict of two or more versions. If this function panics, the node keeps all versions.
     ///
-    /// A delete is a version as well, and its value is empty. At write it has a fixed place in the order, as all have:
-    /// if it is kept whatever it meets, it wins and stays, also over what is written later; if not, it removes
-    /// nothing.
+    /// A tombstone is a version with an empty value. With [`Moment::AtWrite`], it needs a fixed rank like any other
+    /// version. If tombstones always win, a tombstone also beats later writes that conflict with it. If they always
+    /// lose, a delete removes no conflicting value.
     fn by_value(siblings: &Siblings<'_>) -> Outcome;
 
-    /// A value such as clients write, for the law checker; equal seeds must give equal values. [`crate::Random`] helps.
-    /// `None`: it makes its own, which are short words and arbitrary bytes.
+    /// Generates a typical value for the law checker, for example with [`crate::Random`]. The same seed must give the
+    /// same value. If the result is `None`, the checker uses short words and arbitrary bytes.
     fn sample(seed: u64) -> Option<Vec<u8>> {
         let _ = seed;
         None
     }
 }
 
-/// Settles one conflict the way a node asks for it, natively: for the tests of a plugin.
+/// Resolves one conflict natively with [`ValueResolver::by_value`]. For use in a plugin's tests.
 ///
 /// # Panics
-/// When there are not as many values as versions.
+/// If `versions` and `values` differ in length.
 #[must_use]
 pub fn settle<R: ValueResolver>(key: &[u8], versions: &[Sibling], values: &[&[u8]]) -> Outcome {
     assert_eq!(versions.len(), values.len(), "a value for each version");
     R::by_value(&Siblings { versions, source: &Given { key, values } })
 }
 
-/// Fits a [`ValueResolver`] to the generated traits.
+/// Implements the generated `Guest` traits for a [`ValueResolver`].
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<R>(PhantomData<R>);
@@ -248,9 +253,9 @@ impl<R: ValueResolver> wit::Guest for Exported<R> {
     }
 }
 
-/// Exports a type that implements [`values::ValueResolver`](crate::values::ValueResolver) as a component's resolver.
+/// Exports a type that implements [`values::ValueResolver`](crate::values::ValueResolver) as the component's resolver.
 ///
-/// Once per crate. Outside of WebAssembly it only checks that the type fits.
+/// Use it once per crate. On native targets, it only checks that the type implements the trait.
 #[macro_export]
 macro_rules! export_value_resolver {
     ($resolver:ty) => {
@@ -287,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_in_pieces_and_never_beyond_their_end() {
+    fn a_partial_read_stops_at_the_end_of_the_value() {
         let versions = [Sibling::default(); 3];
         assert_eq!(settle::<FrontOf>(b"k", &versions, &[b"xab", b"xb", b""]), Outcome::Keep(1));
         let given = Given { key: b"k", values: &[b"abc"] };

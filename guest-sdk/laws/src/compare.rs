@@ -1,4 +1,4 @@
-//! Two resolvers with the same conflicts: one rule in two languages, or in two versions.
+//! Differential testing of two resolvers, such as two versions of a plugin or its ports to two languages.
 
 use crate::history::History;
 use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
@@ -6,10 +6,11 @@ use crate::record::{Answer, Version};
 use crate::resolver::{Checker, Resolver, conflict, describe, simpler};
 use crate::shrink::shrink;
 
-/// Looks for a conflict about which two resolvers give different answers. The values are samples of the first one.
+/// Searches for a conflict that two resolvers resolve differently. Test values come from the `sample` function of
+/// `first`.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn compare_resolvers(
     first: &impl Resolver,
     second: &impl Resolver,
@@ -55,7 +56,7 @@ fn text(answer: &Answer) -> String {
 mod tests {
     use super::*;
 
-    /// Keeps the largest version by a key.
+    /// A test resolver that keeps the version with the greatest key. The flag is the result of `sees_values`.
     struct Largest<K>(fn(&Version) -> K, bool);
 
     impl<K: Ord> Resolver for Largest<K> {
@@ -78,17 +79,17 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_equal_to_itself_and_a_rounded_clock_is_found_with_two_writes() {
+    fn a_resolver_equals_itself_and_a_rounded_timestamp_differs_in_two_writes() {
         let exact = |version: &Version| (version.written, version.dot());
         let rounded = |version: &Version| (version.written >> 4, version.dot());
         let options = Options::default();
         let same = compare_resolvers(&Largest(exact, false), &Largest(exact, true), &options).expect("the same rule");
         assert!(same.cases == options.cases && same.writes > u64::from(same.cases), "{same:?}");
         let broken = compare_resolvers(&Largest(exact, false), &Largest(rounded, false), &options);
-        let broken = *broken.expect_err("clocks are 1 apart");
+        let broken = *broken.expect_err("rounding merges adjacent timestamps");
         assert_eq!((broken.law, broken.history.lines().count()), (Law::Equivalence, 2), "{broken}");
         let again = Options { seed: broken.seed, cases: 1, until: None };
         let again = compare_resolvers(&Largest(exact, false), &Largest(rounded, false), &again);
-        assert_eq!(again.expect_err("the seed shows it again"), Box::new(broken));
+        assert_eq!(again.expect_err("the seed reproduces the difference"), Box::new(broken));
     }
 }

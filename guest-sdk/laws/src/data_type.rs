@@ -1,4 +1,4 @@
-//! The laws of data types, over histories of operations.
+//! Checks the laws of data types on histories of operations.
 
 use crate::history::{CLOCK_START, History, Play, name};
 use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
@@ -6,81 +6,91 @@ use crate::random::Random;
 use crate::shrink::shrink;
 use std::cell::Cell;
 
-/// A merged state may be longer than its parts together by this much, bytes.
+/// A merged state may exceed the combined size of its inputs by this many bytes.
 const MERGE_SLACK_BYTES: usize = 1 << 10;
-/// An update may add this much to a state beside four times its operation, bytes.
+/// An update may grow a state by four times the size of the operation, plus this many bytes.
 const UPDATE_SLACK_BYTES: usize = 16 << 10;
 
 /// The arguments of one update.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Update<'a> {
-    /// Dot: the node.
+    /// The id of the node that runs the update.
     pub node: u64,
-    /// Dot: which opening of its data directory.
+    /// The node's incarnation, which changes each time the node starts.
     pub incarnation: u64,
-    /// Dot: grows, with gaps.
+    /// Increases with each update by this node and incarnation, possibly with gaps.
     pub counter: u64,
-    /// Hybrid logical clock.
+    /// The time of the update, from a hybrid logical clock.
     pub now: u64,
-    /// What the replica holds, if anything.
+    /// The replica's current state, or `None` if the key does not exist.
     pub state: Option<&'a [u8]>,
-    /// What the client sent.
+    /// The client's operation.
     pub op: &'a [u8],
 }
 
-/// What an update did.
+/// The result of a successful update.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Effect {
     /// The new state.
     pub state: Vec<u8>,
-    /// The least state that brings the same change elsewhere.
+    /// The smallest state that applies this change when another replica merges it.
     pub delta: Option<Vec<u8>>,
-    /// What the client is told.
+    /// The reply for the client.
     pub reply: Option<Vec<u8>>,
 }
 
-/// What a component answers: the outer error is its failure (a trap, a timeout, nonsense), the inner one its refusal.
+/// The result of a plugin call. The outer error is a plugin failure, such as a trap, a timeout or a malformed result.
+/// The inner error is the plugin's rejection of the input.
 type Said<T> = Result<Result<T, String>, String>;
 
 /// A data type under test.
 pub trait DataType {
-    /// # Errors
-    /// What the component failed of; within, why it refuses the operation.
-    fn update(&self, life: Life, update: &Update<'_>) -> Said<Effect>;
-
-    /// # Errors
-    /// What the component failed of; within, why it refuses the states.
-    fn merge(&self, life: Life, states: &[&[u8]]) -> Said<Vec<u8>>;
-
-    /// # Errors
-    /// What the component failed of; within, why it refuses the question.
-    fn query(&self, life: Life, state: &[u8], question: &[u8]) -> Said<Vec<u8>>;
-
-    /// # Errors
-    /// What the component failed of; within, why this is no state.
-    fn validate(&self, life: Life, state: &[u8]) -> Said<()>;
-
-    /// An operation such as clients send.
+    /// Applies an operation to a state.
     ///
     /// # Errors
-    /// What the component failed of.
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the operation.
+    fn update(&self, life: Life, update: &Update<'_>) -> Said<Effect>;
+
+    /// Returns the join of the states.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
+    fn merge(&self, life: Life, states: &[&[u8]]) -> Said<Vec<u8>>;
+
+    /// Evaluates a query against a state.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the query.
+    fn query(&self, life: Life, state: &[u8], question: &[u8]) -> Said<Vec<u8>>;
+
+    /// Checks that the bytes are a valid state.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the state is invalid.
+    fn validate(&self, life: Life, state: &[u8]) -> Said<()>;
+
+    /// Generates a typical operation, or `None` to let the checker generate the operation.
+    ///
+    /// # Errors
+    /// A description of the plugin failure.
     fn sample(&self, _seed: u64) -> Result<Option<Vec<u8>>, String> {
         Ok(None)
     }
 
-    /// A summary of `theirs`, and what of `ours` the peer lacks by it; `None` when the type has no summaries.
+    /// Summarizes `theirs`, and returns the part of `ours` that is missing from that summary. Returns `None` if the
+    /// data type does not support summaries.
     ///
     /// # Errors
-    /// What the component failed of; within, why it refuses the states.
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
     fn diff(&self, _life: Life, _ours: &[u8], _theirs: &[u8]) -> Option<Said<Option<Vec<u8>>>> {
         None
     }
 }
 
-/// Looks for a history that breaks a law.
+/// Searches for a history in which a data type violates a law.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_data_type(data_type: &impl DataType, options: &Options) -> Result<Passed, Box<Broken>> {
     let checker = Checker { data_type, writes: Cell::new(0), refused: Cell::new(0) };
     let mut cases = 0;
@@ -97,7 +107,7 @@ pub fn check_data_type(data_type: &impl DataType, options: &Options) -> Result<P
     Ok(Passed { cases, refused: checker.refused.get(), writes: checker.writes.get() })
 }
 
-/// An operation, and how much later than the one before it comes.
+/// A client's operation. `later` is the number of clock ticks since the previous operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Operation {
     op: Vec<u8>,
@@ -135,7 +145,7 @@ impl<D: DataType> Checker<'_, D> {
         self.damage(state)
     }
 
-    /// Questions are functions too.
+    /// Checks that `query` is deterministic and stateless.
     fn questions(&self, state: &[u8]) -> Result<(), Breach> {
         let fresh = self.data_type.query(Life::Fresh, state, b"").map_err(failed)?;
         let again = self.data_type.query(Life::Fresh, state, b"").map_err(failed)?;
@@ -144,7 +154,7 @@ impl<D: DataType> Checker<'_, D> {
         ensure(fresh == warm, Law::Memory, || format!("query: fresh {fresh:?}, warm {warm:?}"))
     }
 
-    /// Damaged states are refused or are states; nothing traps.
+    /// Checks that corrupt states cause no trap. If `validate` accepts such a state, `merge` must return it unchanged.
     fn damage(&self, state: &[u8]) -> Result<(), Breach> {
         let mut random = Random::new(state.len() as u64);
         let mut flipped = state.to_vec();
@@ -167,7 +177,7 @@ impl<D: DataType> Checker<'_, D> {
         merged.map_err(|reason| Breach { law: Law::Validity, reason: format!("merge refuses {what}: {reason}") })
     }
 
-    /// The join of two states, with every law that it has to keep.
+    /// Merges two states and checks every law that applies to a single merge.
     fn join(&self, a: &[u8], b: &[u8]) -> Result<Vec<u8>, Breach> {
         let both =
             |both: &[u8], other: &[u8]| format!("a = {}, b = {}: {} and {}", show(a), show(b), show(both), show(other));
@@ -200,7 +210,7 @@ impl<D: DataType> Checker<'_, D> {
         ensure(refusal.is_empty(), Law::Validity, || format!("validate refuses {what} {}: {refusal}", show(state)))
     }
 
-    /// Summaries, where there are some.
+    /// Checks the summary law, if the data type supports summaries. `both` is the join of `a` and `b`.
     fn compare(&self, a: &[u8], b: &[u8], both: &[u8]) -> Result<(), Breach> {
         for (ours, theirs) in [(a, b), (both, both)] {
             let Some(diff) = self.data_type.diff(Life::Fresh, ours, theirs) else { return Ok(()) };
@@ -235,14 +245,14 @@ fn small(index: usize) -> u8 {
 struct Replicas<'a, D> {
     checker: &'a Checker<'a, D>,
     states: Vec<Option<Vec<u8>>>,
-    /// What the replicas would hold if deltas were sent in place of states, in another order.
+    /// The state of each replica if only deltas were replicated. Deltas are merged in a different order than `states`.
     deltas: Vec<Option<Vec<u8>>>,
     counter: u64,
     now: u64,
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// All replicas hear of a delta at once, the last one first.
+    /// Merges a delta into the delta-only state of every replica.
     fn spread(&mut self, delta: &[u8]) -> Result<(), Breach> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {
@@ -315,7 +325,8 @@ impl<D: DataType> Play<Operation> for Replicas<'_, D> {
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Three states, merged from the left, from the right, and all at once.
+    /// Checks associativity: merging three distinct states from the left, from the right and in one call must give the
+    /// same result.
     fn grouped(&self) -> Result<(), Breach> {
         let mut states: Vec<&[u8]> = self.states.iter().flatten().map(Vec::as_slice).collect();
         states.sort_unstable();
@@ -332,7 +343,7 @@ impl<D: DataType> Replicas<'_, D> {
     }
 }
 
-/// Simpler operations in place of one.
+/// Returns simpler variants of an operation, as candidates for shrinking.
 fn simpler(Operation { op, later }: &Operation) -> Vec<Operation> {
     let mut simpler = Vec::new();
     if *later > 0 {
@@ -356,7 +367,7 @@ mod tests {
     use super::*;
     use std::collections::{BTreeMap, HashSet};
 
-    /// A data type of text, by an update and a merge of two states.
+    /// A test data type with text states, defined by an update closure and a merge closure.
     struct By<U, M>(U, M);
 
     impl<U, M> DataType for By<U, M>
@@ -395,17 +406,18 @@ mod tests {
         update.state.map_or("", text)
     }
 
-    /// The law that a type breaks, by a history that fits a screen and that its seed alone finds again.
+    /// Returns the law that a data type violates. Also asserts that the counterexample is short and that its seed
+    /// reproduces it.
     fn law(update: impl Fn(&Update<'_>) -> String, merge: impl Fn(&str, &str) -> String) -> Law {
         let by = By(update, merge);
         let broken = check_data_type(&by, &Options::default()).expect_err("it breaks a law");
         assert!(broken.history.lines().count() <= 6, "{broken}");
         let again = check_data_type(&by, &Options { seed: broken.seed, cases: 1, until: None });
-        assert!(again.is_err(), "the seed {} does not find it again", broken.seed);
+        assert!(again.is_err(), "the seed {} does not reproduce the violation", broken.seed);
         broken.law
     }
 
-    /// `node:count` pairs, as a counter that only grows keeps them.
+    /// Parses the state of a grow-only counter: comma-separated `node:count` pairs.
     fn counts(state: &str) -> BTreeMap<u64, u64> {
         let pair = |pair: &str| pair.split_once(':').map(|(node, count)| (number(node), number(count)));
         state.split(',').filter_map(pair).collect()
@@ -431,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_with_an_entry_per_node_keeps_the_laws() {
+    fn a_counter_with_an_entry_per_node_satisfies_the_laws() {
         struct Counter;
         impl DataType for Counter {
             fn update(&self, _: Life, update: &Update<'_>) -> Said<Effect> {
@@ -458,13 +470,13 @@ mod tests {
     }
 
     #[test]
-    fn a_check_ends_with_the_time_for_it() {
+    fn a_check_stops_at_its_deadline() {
         let late = Options { until: Some(std::time::Instant::now()), ..Options::default() };
         assert_eq!(check_data_type(&By(counted, joined), &late), Ok(Passed::default()));
     }
 
     #[test]
-    fn a_counter_that_adds_up_is_caught() {
+    fn a_counter_that_merges_by_addition_is_caught() {
         let add = |a: &str, b: &str| (number(a) + number(b)).to_string();
         assert!(matches!(
             law(|u| (number(old(u)) + number(text(u.op))).to_string(), add),
@@ -473,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn keep_mine_is_caught() {
+    fn a_merge_that_prefers_the_local_state_is_caught() {
         assert!(matches!(law(|u| text(u.op).to_owned(), |a, _| a.to_owned()), Law::Inflation | Law::Order));
         assert_eq!(
             law(|u| format!("{}{}", old(u), text(u.op)), |a, b| if b.starts_with(a) { b } else { a }.to_owned()),
@@ -487,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_without_a_trace_is_caught() {
+    fn a_removal_without_a_tombstone_is_caught() {
         let letters = |a: &str, b: &str| {
             let set: std::collections::BTreeSet<char> = a.chars().chain(b.chars()).collect();
             set.into_iter().collect::<String>()
@@ -500,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_hash_map_is_caught() {
+    fn dependence_on_hash_map_order_is_caught() {
         let merge = |a: &str, b: &str| {
             let set: HashSet<char> = a.chars().chain(b.chars()).collect();
             set.into_iter().collect::<String>()
@@ -510,7 +522,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_grows_without_end_is_caught() {
+    fn unbounded_state_growth_is_caught() {
         let longer = |a: &str, b: &str| if a.len() >= b.len() { a.to_owned() } else { b.to_owned() };
         assert_eq!(law(|u| format!("{}{}", old(u), "x".repeat(20_000)), longer), Law::Growth);
     }

@@ -1,26 +1,26 @@
-//! The directory of a storage engine, in memory.
+//! An in-memory directory for storage engines, which simulates power cuts, full disks and corruption.
 
 use crate::random::Random;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What a torn cut keeps or loses as one piece, bytes.
+/// The size in bytes of the unit that a torn write keeps or loses as a whole.
 const SECTOR: usize = 64;
 
-/// A directory that forgets what was not synced when its power is cut. Its clones are the same directory.
+/// An in-memory directory that loses unsynced data in a simulated power cut. Clones share the same directory.
 ///
-/// What its calls promise is said by `storage-engine.wit`.
+/// The file operations follow the `files` interface in `storage-engine.wit`.
 #[derive(Clone, Debug, Default)]
 pub struct Disk(Arc<Mutex<State>>);
 
-/// Why a file could not be used.
+/// The reason why a file operation failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskError {
-    /// There is no such file, or it ends before what was asked for.
+    /// The file does not exist, or it ends before the requested range does.
     NotFound,
-    /// There is a file of this name.
+    /// A file with this name already exists.
     Exists,
-    /// See [`Disk::limit`].
+    /// The write exceeds the free space set with [`Disk::limit`].
     Full,
 }
 
@@ -29,7 +29,7 @@ struct State {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
     kept_names: BTreeMap<String, usize>,
-    /// Bytes that can still be written, if there is a limit.
+    /// The number of bytes that can still be written, or `None` if unlimited.
     room: Option<usize>,
 }
 
@@ -40,10 +40,10 @@ struct File {
 }
 
 impl File {
-    /// Some of what was not synced came to the disk all the same, in any order.
+    /// Simulates a torn write: a random prefix of the unsynced bytes reaches the disk, with some sectors zeroed.
     fn tear(&mut self, random: &mut Random) {
         if !self.bytes.starts_with(&self.kept) {
-            // It was cut and written to again: one or the other.
+            // The file was truncated since the last sync, so keep either its old or its new contents.
             if random.one_in(2) {
                 self.kept.clone_from(&self.bytes);
             }
@@ -68,14 +68,15 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What a node does when somebody waits for a batch to be durable.
+    /// Syncs all files and the directory, as a node does to make a batch durable.
     pub fn sync_all(&self) {
         let state = &mut *self.state();
         state.kept_names.clone_from(&state.names);
         state.files.iter_mut().for_each(|file| file.kept.clone_from(&file.bytes));
     }
 
-    /// Only what was synced is left. With random numbers, some of what was written since is left as well.
+    /// Simulates a power cut, which discards all unsynced data. With `torn`, a random part of the unsynced file
+    /// contents survives.
     pub fn cut_power(&self, mut torn: Option<&mut Random>) {
         let state = &mut *self.state();
         state.names.clone_from(&state.kept_names);
@@ -87,21 +88,21 @@ impl Disk {
         }
     }
 
-    /// From now on so many bytes can be written. None: as many as one likes.
+    /// Sets the number of bytes that can still be written. `None` removes the limit.
     pub fn limit(&self, bytes: Option<usize>) {
         self.state().room = bytes;
     }
 
-    /// Changes the bytes of a file behind the engine's back.
+    /// Modifies the bytes of a file directly, to simulate silent corruption.
     ///
     /// # Panics
-    /// When there is no such file.
+    /// If the file does not exist.
     pub fn damage(&self, name: &str, with: impl FnOnce(&mut Vec<u8>)) {
-        with(&mut self.state().file(name).expect("there is such a file").bytes);
+        with(&mut self.state().file(name).expect("the file exists").bytes);
     }
 }
 
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "the contract says it")]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "documented in storage-engine.wit")]
 impl Disk {
     pub fn names(&self) -> Result<Vec<String>, DiskError> {
         Ok(self.state().names.keys().cloned().collect())

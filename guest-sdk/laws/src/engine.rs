@@ -1,4 +1,4 @@
-//! The laws of storage engines, over histories of batches, reads, restarts, full disks and power cuts.
+//! Checks storage engines against a model, on histories of batches, reads, restarts, full disks and power cuts.
 
 use crate::disk::Disk;
 use crate::law::{Breach, Broken, Law, Options, Passed, ensure, show};
@@ -6,58 +6,60 @@ use crate::random::Random;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Tables of a node.
+/// The number of tables that a node uses.
 pub const TABLES: u8 = 5;
-/// Steps of a history, at most.
+/// The maximum number of steps in a history.
 const STEPS_MAX: u64 = 80;
 
-/// One change of a batch, as people read it in a history.
+/// One change in a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[allow(missing_docs, reason = "they are what they are called")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Change {
     Put { table: u8, key: Vec<u8>, value: Vec<u8> },
     Delete { table: u8, key: Vec<u8> },
     DeleteRange { table: u8, start: Vec<u8>, end: Vec<u8> },
 }
 
-/// Why a batch was not written.
+/// The reason why an engine did not write a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
-    /// There was no room, and nothing has changed.
+    /// The engine is out of space, and nothing was changed.
     Full,
-    /// Anything else: it breaks a law.
+    /// Any other error. The checker reports it as a violation.
     Other(String),
 }
 
-/// Keys and values in the order of the keys.
+/// Key-value pairs in key order.
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// An open storage engine under test. All errors are failures, for there was nothing to fail of.
-#[allow(clippy::missing_errors_doc, reason = "see above")]
+/// An open storage engine under test. The only error that the checker injects is a full disk, so any other error is a
+/// violation.
+#[allow(clippy::missing_errors_doc, reason = "the trait's comment covers all errors")]
 pub trait Engine {
     /// Applies a batch.
     fn write(&mut self, batch: &[Change]) -> Result<(), Failure>;
 
-    /// The value of a key as it is now.
+    /// Returns the current value of a key.
     fn get(&mut self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, String>;
 
-    /// A view of what is there now.
+    /// Opens a snapshot of all tables and returns its id.
     fn open_view(&mut self) -> Result<u32, String>;
 
-    /// A whole table of a view.
+    /// Returns all entries of a table in a view, in key order.
     fn scan(&mut self, view: u32, table: u8) -> Result<Entries, String>;
 
-    /// Nobody reads the view any more.
+    /// Closes a view and releases its snapshot.
     fn close_view(&mut self, view: u32);
 
-    /// A small slice of work that can wait.
+    /// Runs one small step of background work, such as compaction.
     fn maintain(&mut self) -> Result<(), String>;
 }
 
-/// Looks for a history that breaks a law. `open` opens what is on a disk; an empty one is new.
+/// Searches for a history in which a storage engine violates a law. `open` must open the store on a disk, or create a
+/// store if the disk is empty.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_engine<E: Engine>(
     open: &dyn Fn(&Disk) -> Result<E, String>,
     options: &Options,
@@ -76,7 +78,8 @@ pub fn check_engine<E: Engine>(
     Ok(passed)
 }
 
-/// Drops steps for as long as the same law breaks and there is time, many at once first.
+/// Shrinks a failing history by removing ever smaller runs of steps, as long as the same law is violated. Stops at the
+/// deadline.
 fn shrink<E: Engine>(
     open: &dyn Fn(&Disk) -> Result<E, String>,
     mut steps: Vec<Step>,
@@ -102,20 +105,21 @@ fn shrink<E: Engine>(
     Broken { law: breach.law, seed, cases: 1, reason: breach.reason, history, dropped: before - steps.len() }
 }
 
-/// One thing that happens.
+/// One event in a history.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Change>),
-    /// The same on a disk with room for so many bytes.
+    /// Writes a batch while the disk has only the given number of free bytes.
     WriteFull(Vec<Change>, usize),
     Get(u8, Vec<u8>),
     OpenView,
-    /// Of the oldest view.
+    /// Reads the oldest open view and closes it.
     ReadView,
     Maintain,
     Sync,
     Restart,
-    /// With a seed for what is left of the rest, or nothing of it.
+    /// Cuts the power. With a seed, a random part of the unsynced data survives. Without a seed, all unsynced data is
+    /// lost.
     PowerCut(Option<u64>),
 }
 
@@ -124,7 +128,7 @@ impl fmt::Display for Step {
         let changes = |batch: &[Change]| batch.iter().map(describe).collect::<Vec<_>>().join(", ");
         match self {
             Self::Write(batch) => write!(f, "write [{}]", changes(batch)),
-            Self::WriteFull(batch, room) => write!(f, "write [{}] with room for {room} bytes", changes(batch)),
+            Self::WriteFull(batch, room) => write!(f, "write [{}] with {room} bytes free", changes(batch)),
             Self::Get(table, key) => write!(f, "get {table}:{}", show(key)),
             Self::OpenView => f.write_str("open a view"),
             Self::ReadView => f.write_str("read the oldest view and close it"),
@@ -162,11 +166,11 @@ impl Step {
 }
 
 fn table(random: &mut Random) -> u8 {
-    // Mostly the first one, so that keys meet.
+    // Prefer table 0, so that changes often hit the same key.
     if random.one_in(3) { random.below(TABLES.into()) as u8 } else { 0 }
 }
 
-/// Short ones of few letters, and the edges of the byte order.
+/// Generates a short key from a small alphabet that includes the extreme bytes 0x00 and 0xff.
 fn key(random: &mut Random) -> Vec<u8> {
     let letters = [0, b'a', b'b', b'c', 0xff];
     (0..=random.below(3)).filter_map(|_| random.pick(&letters).copied()).collect()
@@ -203,13 +207,13 @@ fn failed(reason: String) -> Breach {
     Breach { law: Law::Answer, reason }
 }
 
-/// An engine, and what it should hold.
+/// The engine under test, and a model of its expected contents.
 struct Tested<'a, E> {
     open: &'a dyn Fn(&Disk) -> Result<E, String>,
     disk: Disk,
-    /// None only while it is opened.
+    /// `None` only while the engine is being reopened.
     engine: Option<E>,
-    /// What was there at the last sync, and after each batch since.
+    /// The expected contents at the last sync, and after each later batch. A crash may leave any of these states.
     states: Vec<Contents>,
     views: Vec<(u32, Contents)>,
 }
@@ -218,7 +222,7 @@ fn run<E: Engine>(open: &dyn Fn(&Disk) -> Result<E, String>, steps: &[Step]) -> 
     let disk = Disk::default();
     let mut tested = Tested { open, engine: None, disk, states: vec![Contents::new()], views: Vec::new() };
     tested.open()?;
-    // A node makes a new store durable before it writes to it.
+    // A node syncs a new store before it writes to it.
     tested.disk.sync_all();
     steps.iter().try_for_each(|step| tested.step(step))?;
     tested.check_now(Law::Map)
@@ -227,7 +231,7 @@ fn run<E: Engine>(open: &dyn Fn(&Disk) -> Result<E, String>, steps: &[Step]) -> 
 impl<E: Engine> Tested<'_, E> {
     fn open(&mut self) -> Result<(), Breach> {
         self.views.clear();
-        // The old one must be gone before there is a new one.
+        // Drop the old engine before opening the new engine.
         self.engine = None;
         self.engine = Some((self.open)(&self.disk).map_err(failed)?);
         Ok(())
@@ -335,7 +339,7 @@ fn describe_all(contents: &Contents) -> String {
     contents.iter().map(entry).collect::<Vec<_>>().join(", ")
 }
 
-/// Names the first key that is not as it should be.
+/// Reports the first key whose value differs from the model as a violation of `law`.
 fn compare(found: &Contents, expected: &Contents, law: Law) -> Result<(), Breach> {
     let differs = found.keys().chain(expected.keys()).find(|key| found.get(key) != expected.get(key));
     differs.map_or(Ok(()), |key| {
@@ -349,7 +353,7 @@ fn compare(found: &Contents, expected: &Contents, law: Law) -> Result<(), Breach
 mod tests {
     use super::*;
 
-    /// A map that writes all of itself to a file after each batch, or doesn't.
+    /// A test engine that rewrites its whole map to one file after each batch, with an optional injected bug.
     struct Whole {
         disk: Disk,
         contents: Contents,
@@ -360,11 +364,11 @@ mod tests {
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Fault {
         None,
-        /// Views are of now.
+        /// Views return the current contents instead of a snapshot.
         NoViews,
-        /// The last batch is in memory only.
+        /// The most recent batch is not written to the file.
         Lazy,
-        /// It is written in two steps.
+        /// A batch is written in two steps, so it is not atomic.
         Halves,
     }
 
@@ -443,20 +447,20 @@ mod tests {
     }
 
     #[test]
-    fn a_good_engine_passes() {
+    fn a_correct_engine_passes() {
         if let Err(broken) = check(Fault::None) {
             panic!("{broken}");
         }
     }
 
     #[test]
-    fn each_fault_breaks_its_law_in_a_short_history() {
+    fn each_injected_bug_violates_its_law_in_a_short_history() {
         for (fault, law) in [(Fault::NoViews, Law::View), (Fault::Lazy, Law::Crash), (Fault::Halves, Law::Crash)] {
-            let broken = check(fault).expect_err("it has a fault");
+            let broken = check(fault).expect_err("the engine has a bug");
             assert_eq!(broken.law, law, "{broken}");
             assert!(broken.history.lines().count() <= 5, "{broken}");
             let again = Options { seed: broken.seed, cases: 1, until: None };
-            let again = check_engine(&|disk| Whole::open(disk, fault), &again).expect_err("the same");
+            let again = check_engine(&|disk| Whole::open(disk, fault), &again).expect_err("the seed reproduces it");
             assert_eq!(again, broken);
         }
     }

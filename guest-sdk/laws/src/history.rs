@@ -1,34 +1,36 @@
-//! Histories: replicas that write, and messages that get lost, come late or come twice.
+//! Generates and runs histories: sequences of writes at replicas, and of messages that may be lost, delayed or
+//! duplicated.
 
 use crate::random::Random;
 
-/// Most replicas of a history.
 pub(crate) const REPLICAS_MAX: u8 = 5;
-/// The first clock of a history, 48 bits of milliseconds and 16 bits of counter: as large as those of live clusters,
-/// since a double can't tell neighbours of this size apart.
+/// The initial timestamp of a history: 48 bits of milliseconds, then a 16-bit counter.
+///
+/// It is as large as real timestamps, which a 64-bit float cannot represent exactly. This exposes plugins that round
+/// them.
 pub const CLOCK_START: u64 = 1_800_000_000_000 << 16;
-/// Names of the replicas.
+/// The names of the replicas in a printed history.
 const NAMES: [char; REPLICAS_MAX as usize] = ['A', 'B', 'C', 'D', 'E'];
 
-/// One thing that happens.
+/// One event in a history.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step<W> {
     /// A client writes at a replica.
     Write { at: u8, write: W },
-    /// A replica sends all that it holds.
+    /// A replica sends its whole state to another replica.
     Send { from: u8, to: u8, fate: Fate },
-    /// An earlier message comes again, or for the first time if it was lost.
+    /// An earlier message is delivered: as a duplicate, or late if it was lost. `message` is its index among all sends.
     Again { mail: u8, to: u8 },
 }
 
-/// What becomes of a message.
+/// Whether a message reaches its destination.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Arrives,
     Lost,
 }
 
-/// What happened, in order.
+/// A sequence of events among a fixed number of replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct History<W> {
     pub(crate) replicas: u8,
@@ -40,7 +42,8 @@ pub(crate) fn name(replica: u8) -> char {
 }
 
 impl<W> History<W> {
-    /// A few phases, in each of which the replicas fall into groups that don't hear each other.
+    /// Generates one to three phases. Each phase randomly partitions the replicas into two groups, and messages between
+    /// the groups are lost.
     pub(crate) fn generate(random: &mut Random, mut write: impl FnMut(&mut Random, u8) -> W) -> Self {
         let replicas = small(3 + random.below(u64::from(REPLICAS_MAX) - 2));
         let mut steps = Vec::new();
@@ -63,7 +66,7 @@ impl<W> History<W> {
         Self { replicas, steps }
     }
 
-    /// The writes, in order.
+    /// Iterates over the writes in order, each with the index of its replica.
     pub(crate) fn writes(&self) -> impl Iterator<Item = (u8, &W)> {
         self.steps.iter().filter_map(|step| match step {
             Step::Write { at, write } => Some((*at, write)),
@@ -71,7 +74,7 @@ impl<W> History<W> {
         })
     }
 
-    /// One step a line.
+    /// Formats the history with one step per line.
     pub(crate) fn show(&self, write: impl Fn(&W) -> String) -> String {
         let line = |step: &Step<W>| match step {
             Step::Write { at, write: what } => format!("{} {}\n", name(*at), write(what)),
@@ -83,12 +86,12 @@ impl<W> History<W> {
     }
 }
 
-/// Numbers here are below 256 by construction.
+/// Narrows a replica or message index, which is below 256 by construction.
 fn small(number: u64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-/// Carries a history out. `M` is what replicas send each other.
+/// A set of simulated replicas that can run a history with writes of type `W`.
 pub(crate) trait Play<W> {
     type Mail: Clone;
     type Stop;
@@ -96,7 +99,7 @@ pub(crate) trait Play<W> {
     fn mail(&self, from: u8) -> Self::Mail;
     fn receive(&mut self, to: u8, mail: &Self::Mail) -> Result<(), Self::Stop>;
 
-    /// All steps, and then everybody hears of everything.
+    /// Runs all steps, then exchanges states until every replica has received every write.
     fn play(&mut self, history: &History<W>) -> Result<(), Self::Stop> {
         let mut mails: Vec<Self::Mail> = Vec::new();
         for step in &history.steps {
@@ -116,7 +119,7 @@ pub(crate) trait Play<W> {
                 }
             }
         }
-        // The first one hears of everybody and then tells everybody, from the last one on.
+        // Replica 0 collects the states of all other replicas in reverse order, then sends its state to each of them.
         let last = history.replicas.saturating_sub(1);
         for other in (1..=last).rev() {
             let mail = self.mail(other);

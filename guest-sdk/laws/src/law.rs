@@ -1,17 +1,17 @@
-//! The laws by name, what a check is told, and what it says.
+//! The list of laws, and the options and results of a check.
 
 use std::fmt;
 use std::time::Instant;
 
-/// How much to look for, from where, and until when.
+/// The seed, number of cases and deadline of a check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The first case's seed; case `i` has the seed `seed + i`, so that one case can be run again alone.
+    /// The seed of the first case. Case `i` uses `seed + i`, so that any case can be rerun alone.
     pub seed: u64,
-    /// Histories to try.
+    /// The number of histories to generate.
     pub cases: u32,
-    /// When to stop, with fewer histories, or with the smallest counterexample so far. Without it no clock is asked:
-    /// there may be none.
+    /// The deadline, at which the check stops generating histories or shrinking a counterexample. If `None`, the
+    /// checker never reads the clock, so it also works on targets without a clock.
     pub until: Option<Instant>,
 }
 
@@ -22,80 +22,82 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Whether there is no time left.
+    /// Returns true if the deadline has passed.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() >= until)
     }
 }
 
-/// Which instance of a component answers. Native code has one life and ignores it.
+/// Selects whether a call runs in a new or a reused plugin instance. Native code ignores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Life {
-    /// A new one, as nodes use them.
+    /// A new plugin instance, as a node uses for each call.
     Fresh,
-    /// One that has answered before.
+    /// A plugin instance that has served earlier calls.
     Warm,
 }
 
-/// A check that found nothing.
+/// The statistics of a check that found no violation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Passed {
-    /// Histories that were tried.
+    /// The number of histories that were run.
     pub cases: u32,
-    /// Operations that the data type refused, out of those that were tried.
+    /// The number of operations that the data type rejected.
     pub refused: u64,
-    /// Operations and writes that were tried.
+    /// The number of operations or writes that were attempted.
     pub writes: u64,
 }
 
-/// What is promised.
+/// A property that a plugin must satisfy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Law {
-    /// Every call gets an answer, and the answer is one.
+    /// Every call returns a result that the contract allows, without a trap or a timeout.
     Answer,
-    /// Equal questions, equal answers.
+    /// Determinism: equal calls return equal results.
     Function,
-    /// What was asked before does not show.
+    /// Statelessness: a result does not depend on earlier calls to the plugin instance.
     Memory,
-    /// The answer about one conflict does not depend on the others of its batch.
+    /// The result for a conflict does not depend on the other conflicts in its batch.
     Batch,
-    /// `by-metadata` and `by-value` agree.
+    /// `by-metadata` and `by-value` give the same result for the same versions.
     Agreement,
-    /// `merge(a, b) = merge(b, a)`.
+    /// Commutativity: `merge(a, b) = merge(b, a)`.
     Order,
-    /// `merge(merge(a, b), c) = merge(a, merge(b, c))`; which versions met first does not show.
+    /// Associativity: `merge(merge(a, b), c) = merge(a, merge(b, c))`.
     Grouping,
-    /// `merge(a, a) = a`; what comes twice counts once.
+    /// Idempotence: `merge(a, a) = a`, so a duplicate has no effect.
     Repetition,
-    /// `merge(old, new) = new` after an update.
+    /// Updates are inflationary: `merge(old, new) = new`.
     Inflation,
-    /// `merge(old, delta) = new` after an update.
+    /// The delta of an update contains the whole change: `merge(old, delta) = new`.
     Delta,
-    /// Results are not longer than their inputs by more than a bound.
+    /// The size of a result exceeds the size of its inputs by a bounded amount at most.
     Growth,
-    /// `validate` accepts what the type itself made, and what `validate` accepts can be merged.
+    /// `validate` accepts every state that the data type produces, and `merge` accepts every state that `validate`
+    /// accepts.
     Validity,
-    /// `diff` of a summary completes the peer, and is none where nothing is lacking.
+    /// `diff` returns everything that a peer is missing, or nothing if the peer is up to date.
     Summary,
-    /// When all replicas have heard of everything, they hold the same bytes.
+    /// Replicas that have received all updates store the same bytes.
     Convergence,
-    /// A storage engine holds what a map would, also after it was closed and opened.
+    /// A storage engine behaves like a sorted map, including across restarts.
     Map,
-    /// A view of a storage engine stays as it was.
+    /// A view of a storage engine is a snapshot that later writes do not change.
     View,
-    /// A crash leaves whole batches, from the first one to a synced one at least.
+    /// After a crash, a storage engine contains a prefix of the batches that includes all synced batches.
     Crash,
-    /// A storage adapter gives back the values that it was given.
+    /// A value adapter unpacks each value to the bytes that it packed.
     Value,
-    /// A storage adapter with a secret lets nobody else write.
+    /// A value adapter with a secret authenticates its values, so it detects a value that was modified or moved to
+    /// another key.
     Seal,
-    /// Two resolvers that are compared give the same answers.
+    /// Two compared resolvers give the same result for each conflict.
     Equivalence,
 }
 
 impl Law {
-    /// One word for scripts.
+    /// Returns the law's one-word name, for machine-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -122,7 +124,7 @@ impl Law {
         }
     }
 
-    /// What the law says.
+    /// Returns a one-line statement of the law.
     #[must_use]
     pub const fn says(self) -> &'static str {
         match self {
@@ -149,7 +151,7 @@ impl Law {
         }
     }
 
-    /// What usually breaks it, and what to write in its place.
+    /// Returns advice on how to fix a typical violation of the law.
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {
@@ -188,12 +190,12 @@ impl fmt::Display for Law {
 }
 
 impl Broken {
-    /// Runs a check, and makes sure that the counterexample names the cases that show it again.
+    /// Runs a check, and ensures that the `seed` and `cases` of a counterexample reproduce it.
     ///
-    /// `check` starts with new instances each time.
+    /// `check` must start with new plugin instances on each call.
     ///
     /// # Errors
-    /// The counterexample of the check.
+    /// The counterexample that `check` found.
     pub fn reproducible(
         options: &Options,
         check: impl Fn(&Options) -> Result<Passed, Box<Self>>,
@@ -201,7 +203,8 @@ impl Broken {
         check(options).map_err(|mut broken| {
             let alone = check(&Options { seed: broken.seed, cases: 1, until: options.until });
             if alone.is_ok_and(|passed| passed.cases == 1) {
-                // What an instance remembers of the cases before belongs to it.
+                // The failing case passes in isolation, so it depends on plugin state left by earlier cases. Include
+                // them.
                 let before = broken.seed.wrapping_sub(options.seed);
                 broken.cases = u32::try_from(before).unwrap_or(u32::MAX).saturating_add(1);
                 broken.seed = options.seed;
@@ -211,20 +214,20 @@ impl Broken {
     }
 }
 
-/// A counterexample.
+/// A counterexample: a history in which a plugin violates a law.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Broken {
-    /// What was broken.
+    /// The violated law.
     pub law: Law,
-    /// With this seed and so many cases the same counterexample is found again.
+    /// The value of [`Options::seed`] that reproduces the counterexample, together with `cases`.
     pub seed: u64,
-    /// One, unless the plugin remembers earlier cases.
+    /// The number of cases needed to reproduce the counterexample. It is 1 unless the plugin keeps state between cases.
     pub cases: u32,
-    /// How the two sides differ.
+    /// A human-readable description of the mismatch.
     pub reason: String,
-    /// The smallest history that was found, one step a line.
+    /// The smallest failing history found, with one step per line.
     pub history: String,
-    /// Steps that were dropped from the history that was found first.
+    /// The number of steps that shrinking removed from the original failing history.
     pub dropped: usize,
 }
 
@@ -243,19 +246,19 @@ impl fmt::Display for Broken {
 
 impl std::error::Error for Broken {}
 
-/// A law that one history breaks.
+/// A violation of a law in one history, before shrinking.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Breach {
     pub(crate) law: Law,
     pub(crate) reason: String,
 }
 
-/// `Err` with the law unless it holds.
+/// Returns a violation of `law` unless `holds` is true.
 pub(crate) fn ensure(holds: bool, law: Law, reason: impl FnOnce() -> String) -> Result<(), Breach> {
     if holds { Ok(()) } else { Err(Breach { law, reason: reason() }) }
 }
 
-/// Bytes for people: text where it is text, else hex; cut where it gets long.
+/// Formats bytes for display: as text if they are printable, otherwise as hex. Long input is truncated.
 pub(crate) fn show(bytes: &[u8]) -> String {
     const BYTES_MAX: usize = 48;
     let cut = &bytes[..bytes.len().min(BYTES_MAX)];

@@ -1,14 +1,14 @@
-//! The laws that every resolver, data type and storage engine keeps, and a checker that looks for a history that breaks
-//! one.
+//! A property-based checker for the laws that resolvers, data types and storage engines must obey.
 //!
-//! Owners of a key meet versions and states in different orders, some twice, some late. They agree in the end only if
-//! the outcome does not depend on order, grouping or repetition, byte for byte. The checker makes up small histories
-//! (three to five replicas, lost and repeated messages, groups that don't hear each other), runs the plugin through
-//! them, and when a law breaks, looks for the smallest history that still breaks it. What it finds is proof; that it
-//! finds nothing is evidence only.
+//! Replicas receive versions and states in different orders, with duplicates and delays. They converge only if merging
+//! is commutative, associative and idempotent, byte for byte.
 //!
-//! It knows no WebAssembly: the sandbox runs it against components, the guest SDK against native code, with the same
-//! seeds and so the same histories.
+//! The checker generates small histories with three to five replicas, lost and duplicated messages, and network
+//! partitions. It runs the plugin through each history. When a law is violated, it shrinks the history to a small
+//! counterexample. A counterexample proves a bug, whereas a pass is only evidence of correctness.
+//!
+//! This crate does not depend on WebAssembly. The sandbox runs it against components, and the SDK runs it against
+//! native code. Both use the same seeds and therefore the same histories.
 //!
 //! ```
 //! use mks_laws::{DataType, Effect, Law, Life, Options, Update, check_data_type};

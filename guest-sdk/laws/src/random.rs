@@ -1,17 +1,17 @@
-//! Numbers that look random and follow from a seed.
+//! A seeded pseudorandom number generator.
 
-/// SplitMix64: equal seeds give equal numbers, on every machine and in every later version.
+/// The SplitMix64 generator. A seed produces the same sequence on every machine and in every release.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// Starts from a seed; any will do.
+    /// Creates a generator. Every seed is valid.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -20,23 +20,23 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`; 0 when there is none.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        // The bias of the remainder is far below what a few thousand cases could show.
+        // The modulo bias is far too small to matter in a few thousand cases.
         if bound == 0 { 0 } else { self.bits() % bound }
     }
 
-    /// True once in `n`.
+    /// Returns true with a probability of 1 in `n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// One of several; `None` of none.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         from.get(usize::try_from(self.below(from.len() as u64)).unwrap_or(0))
     }
 
-    /// Bytes as clients write them: mostly short words that repeat, sometimes nothing, sometimes anything.
+    /// Returns a test value: usually one of a few short words, and sometimes empty or arbitrary bytes.
     pub fn value(&mut self) -> Vec<u8> {
         const WORDS: [&str; 8] = ["a", "b", "ab", "milk", "milk\nbread", "0", "17", "{\"n\": 1}"];
         match self.below(8) {
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_of_a_seed_never_change() {
+    fn the_sequence_of_a_seed_matches_the_reference_values() {
         // The reference values of SplitMix64 for the seed 1234567.
         let mut random = Random::new(1_234_567);
         let numbers = [random.bits(), random.bits(), random.bits()];
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_is_kept_and_none_gives_nothing() {
+    fn below_respects_its_bound_and_pick_handles_an_empty_slice() {
         let mut random = Random::new(7);
         assert!((0..1000).all(|_| random.below(3) < 3));
         assert_eq!((random.below(0), random.pick::<u8>(&[])), (0, None));

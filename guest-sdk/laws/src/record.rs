@@ -1,33 +1,35 @@
-//! Versions of a key, what a replica holds of them, and what becomes of that when a conflict is settled.
+//! A model of the versions that a replica stores for a key, and of how a resolver's answer changes them.
 
 use crate::law::show;
 use crate::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// (node, incarnation, counter)
+/// The unique id of a version: (node, incarnation, counter).
 type Dot = (u64, u64, u64);
 
-/// One version of a key, as a resolver may see it.
+/// One version of a key, as passed to a resolver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Version {
-    /// The node that coordinated the write.
+    /// The id of the node that coordinated the write.
     pub node: u64,
-    /// Which opening of that node's data directory.
+    /// The coordinator's incarnation, which changes each time that node starts.
     pub incarnation: u64,
-    /// The number of the write within that opening.
+    /// The sequence number of the write within the coordinator's incarnation.
     pub counter: u64,
-    /// Hybrid logical clock.
+    /// The timestamp of the write, from a hybrid logical clock.
     pub written: u64,
-    /// The version is a delete.
+    /// True if the version is a delete.
     pub tombstone: bool,
-    /// The value; empty for a delete.
+    /// The value, which is empty for a tombstone.
     pub value: Vec<u8>,
-    /// Bytes of the value. It may be more than `value` has, where only metadata is looked at.
+    /// The size of the value in bytes. For a resolver that uses only metadata, it may exceed `value.len()` to simulate
+    /// a large value.
     pub size: u32,
 }
 
 impl Version {
-    /// A stand-in for the hash that nodes use: equal values, equal digests.
+    /// Returns a hash of the value and its size. Equal values have equal digests, but nodes use a different hash
+    /// function.
     #[must_use]
     pub fn digest(&self) -> u64 {
         let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3);
@@ -40,23 +42,23 @@ impl Version {
     }
 }
 
-/// What to do with a conflict.
+/// A resolver's result for one conflict.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// Keep this version alone, by its position.
+    /// Keep only the version at this index.
     Keep(usize),
-    /// Keep these, in ascending order.
+    /// Keep the versions at these indexes, which must be strictly ascending.
     KeepSome(Vec<usize>),
-    /// Keep all.
+    /// Keep all versions as siblings.
     KeepAll,
-    /// A new value in place of all of them.
+    /// Replace all versions with this value.
     Merged(Vec<u8>),
-    /// By metadata only: the values must be seen.
+    /// The metadata is not sufficient, so call `by_value`. Only `by_metadata` may return this.
     AskByValue,
 }
 
-/// A value that was made of these, as nodes store it: as late as the latest, under a name that says what it is. One of
-/// them that is just that stays as it is.
+/// Builds the version that a node stores for a merged value. It has the latest timestamp of `versions`, and a dot
+/// derived from the value. If an input already has that value and timestamp, returns that input.
 pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     let written = versions.iter().map(|version| version.written).max().unwrap_or(0);
     let is_it = |version: &&Version| !version.tombstone && version.value == value && version.written == written;
@@ -68,7 +70,8 @@ pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     })
 }
 
-/// What a replica holds: versions by the dots they stand for, and every dot it has heard of.
+/// A replica's record for one key. Each version is indexed by the dots of the writes that it represents. `seen` is the
+/// causal context: every dot that the replica has received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Record {
     versions: BTreeMap<BTreeSet<Dot>, BTreeMap<Vec<u8>, Version>>,
@@ -82,7 +85,7 @@ impl Record {
         self.versions.entry(dots).or_default().insert(version.value.clone(), version.clone());
     }
 
-    /// In the order of their dots, as a node hands them over.
+    /// Returns the versions sorted by dot, the order in which a node passes them to a resolver.
     pub(crate) fn rows(&self) -> Vec<(BTreeSet<Dot>, Version)> {
         let mut rows: Vec<_> = Vec::new();
         for (dots, versions) in &self.versions {
@@ -92,7 +95,8 @@ impl Record {
         rows
     }
 
-    /// What `theirs` has superseded goes; what they have and we have not superseded comes.
+    /// Merges another replica's record. A version is dropped if either record has seen all its dots but no longer
+    /// stores it.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.heard);
@@ -105,7 +109,7 @@ impl Record {
         self.heard.extend(&theirs.heard);
     }
 
-    /// Keeps what the answer says of `rows`, which are all of this record's.
+    /// Applies a resolver's answer. `conflict` must consist of all versions of this record.
     pub(crate) fn apply(&mut self, conflict: &[Version], answer: &Answer) {
         let rows = self.rows();
         debug_assert_eq!(rows.len(), conflict.len());

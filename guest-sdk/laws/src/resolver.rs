@@ -1,4 +1,4 @@
-//! The laws of resolvers, over histories of writes that know nothing of each other.
+//! Checks the laws of resolvers on histories of concurrent writes.
 
 use crate::history::{CLOCK_START, History, Play, name};
 use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
@@ -8,44 +8,48 @@ use crate::shrink::shrink;
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A merged value may be longer than all values together by this much, bytes.
+/// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// Conflicts that are in a batch before the one that is looked at.
+/// The number of other histories whose conflicts precede the tested conflict in a batch.
 const OTHERS: u64 = 8;
-/// The largest value that a node takes by default, bytes.
+/// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
 
-/// A resolver under test. The outer error is a failure of the component: a trap, a timeout, nonsense.
+/// A resolver under test. An `Err` from any method is a plugin failure, such as a trap, a timeout or a malformed
+/// result.
 pub trait Resolver {
-    /// One answer per conflict; each conflict's versions are in the order of their dots.
+    /// Resolves a batch by metadata and returns one answer per conflict. The versions of each conflict are sorted by
+    /// dot.
     ///
     /// # Errors
-    /// What the component failed of.
+    /// A description of the plugin failure.
     fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String>;
 
-    /// `None` when it looks at metadata only.
+    /// Resolves one conflict by its values. Returns `None` if the resolver uses only metadata.
     ///
     /// # Errors
-    /// What the component failed of.
+    /// A description of the plugin failure.
     fn by_value(&self, life: Life, conflict: &[Version]) -> Option<Result<Answer, String>>;
 
-    /// Values must be there, and not only their sizes.
+    /// Returns true if the resolver reads values. Otherwise the checker may report sizes without generating that many
+    /// bytes.
     fn sees_values(&self) -> bool;
 
-    /// Siblings stay stored and are settled for readers, so that order and grouping can't show.
+    /// Returns true if conflicts are resolved on read. Replicas then store all siblings, so the checker skips the
+    /// convergence laws.
     fn settles_at_read(&self) -> bool;
 
-    /// A value such as clients write.
+    /// Generates a typical value, or `None` to let the checker generate the value.
     ///
     /// # Errors
-    /// What the component failed of.
+    /// A description of the plugin failure.
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String>;
 }
 
-/// Looks for a history that breaks a law.
+/// Searches for a history in which a resolver violates a law.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Passed, Box<Broken>> {
     let (checker, sees_values) = (Checker::new(resolver), resolver.sees_values());
     let generate = |seed: u64| checker.generate(seed, sees_values);
@@ -56,7 +60,7 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHERS)));
         let Some(history) = histories.pop_front() else { break };
-        // The others are those of later seeds, so that this seed alone finds the same case again.
+        // The other conflicts in the batch come from the following seeds, so this seed alone reproduces the case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(breach) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, breach), seed, options, simpler, describe, |history| {
@@ -68,7 +72,7 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
     Ok(Passed { cases, refused: 0, writes: checker.writes.get() })
 }
 
-/// Asks a resolver, and makes sure that its answers are answers.
+/// Calls a resolver and validates its results.
 pub(crate) struct Checker<'a, R> {
     resolver: &'a R,
     writes: Cell<u64>,
@@ -79,13 +83,14 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Self { resolver, writes: Cell::new(0) }
     }
 
-    /// Where nothing sees values, their sizes are mere numbers.
+    /// Generates the history for a seed. Unless `sees_values` is set, large versions get only a large `size`, without
+    /// the bytes.
     pub(crate) fn generate(&self, seed: u64, sees_values: bool) -> History<Version> {
         let mut random = Random::new(seed);
         let mut counters = BTreeMap::new();
         let are_large = random.one_in(4);
         History::generate(&mut random, |random, at| {
-            // Few nodes, clocks and values, so that ties are common.
+            // Use few distinct nodes, timestamps and values, so that ties are common.
             let (node, incarnation) = (1 + random.below(3), 1 + random.below(2));
             let counter = counters.entry((node, incarnation)).or_insert(0);
             *counter += 1 + random.below(2);
@@ -142,7 +147,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         ensure(whole.show() == shown[0], Law::Grouping, reason)
     }
 
-    /// Everything that is promised about one conflict by itself.
+    /// Checks the laws for a single conflict: determinism, statelessness, and agreement of `by-metadata` with
+    /// `by-value`.
     fn alone(&self, conflict: &[Version]) -> Result<Answer, Breach> {
         let fresh = self.settle(Life::Fresh, conflict)?;
         let again = self.settle(Life::Fresh, conflict)?;
@@ -162,7 +168,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(fresh)
     }
 
-    /// Each version once more, beside the value that was made of all of them: a late copy that an owner gets.
+    /// Checks idempotence: resolving the merged value against a delayed copy of any of its inputs must not change it.
     fn again(&self, conflict: &[Version], answer: &Answer) -> Result<(), Breach> {
         let Answer::Merged(value) = answer else { return Ok(()) };
         let merged = merged(conflict, value);
@@ -183,7 +189,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(())
     }
 
-    /// The same conflict in a batch with others.
+    /// Checks that a conflict gets the same answer alone and at the end of a batch.
     fn beside_others(&self, conflict: &[Version], others: &[Vec<Version>]) -> Result<(), Breach> {
         let alone = self.by_metadata(Life::Fresh, &[conflict])?;
         let mut batch: Vec<&[Version]> = others.iter().map(Vec::as_slice).collect();
@@ -205,7 +211,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(answers)
     }
 
-    /// The outcome, by value where metadata is not enough.
+    /// Resolves a conflict as a node does: by metadata first, then by value if the resolver requests it.
     pub(crate) fn settle(&self, life: Life, conflict: &[Version]) -> Result<Answer, Breach> {
         let answer = self.by_metadata(life, &[conflict])?.remove(0);
         if answer != Answer::AskByValue {
@@ -219,7 +225,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
     }
 }
 
-/// All versions of a history at once, in the order of their dots.
+/// Returns all versions written in a history as one conflict, sorted by dot.
 pub(crate) fn conflict(history: &History<Version>) -> Vec<Version> {
     let mut all: Vec<Version> = history.writes().map(|(_, version)| version.clone()).collect();
     all.sort_by_key(Version::dot);
@@ -230,7 +236,7 @@ fn failed(reason: String) -> Breach {
     Breach { law: Law::Answer, reason }
 }
 
-/// An answer names what is there, and a merged value keeps its bound.
+/// Checks that the indexes in an answer are valid, and that a merged value is within the size limit.
 fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Breach> {
     let there = |row: &usize| *row < conflict.len();
     let sound = match answer {
@@ -286,7 +292,7 @@ fn small(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }
 
-/// Simpler writes in place of one.
+/// Returns simpler variants of a write, as candidates for shrinking.
 pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     let mut simpler = Vec::new();
     if version.tombstone {
@@ -297,7 +303,7 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     }
     let bytes = u32::try_from(version.value.len()).unwrap_or(u32::MAX);
     if version.size > bytes {
-        // Those above the bytes that are there stand for longer values.
+        // `size` simulates a value longer than the stored bytes, so shrink the size instead of the value.
         let sizes = [bytes, version.size / 2, version.size - version.size / 8].map(|size| size.max(bytes));
         let smaller = sizes.into_iter().filter(|size| *size < version.size);
         return simpler.into_iter().chain(smaller.map(|size| Version { size, ..version.clone() })).collect();
@@ -327,7 +333,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// A resolver by a function over one conflict, with a memory of its own.
+    /// A test resolver that resolves each conflict by value with a closure.
     struct By<F>(F);
 
     impl<F: Fn(Life, &[Version]) -> Answer> Resolver for By<F> {
@@ -364,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn total_orders_keep_the_laws() {
+    fn total_orders_satisfy_the_laws() {
         passes(|_, conflict| max_by(conflict, |version| version.written));
         passes(|_, conflict| max_by(conflict, |version| version.value.len()));
         passes(|_, _| Answer::KeepAll);
@@ -372,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn unions_and_the_best_few_keep_the_laws() {
+    fn set_union_and_keeping_all_maxima_satisfy_the_laws() {
         passes(|_, conflict| {
             let lines: BTreeSet<&[u8]> = conflict.iter().flat_map(|v| v.value.split(|&byte| byte == b'\n')).collect();
             Answer::Merged(lines.into_iter().collect::<Vec<_>>().join(&b'\n'))
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn concatenation_is_caught_with_a_history_that_fits_a_screen() {
+    fn concatenation_is_caught_with_a_short_history() {
         let broken =
             broken(|_, conflict| Answer::Merged(conflict.iter().flat_map(|version| version.value.clone()).collect()));
         assert!(matches!(broken.law, Law::Convergence | Law::Grouping | Law::Repetition), "{broken}");
@@ -392,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_grows_when_a_part_of_it_comes_again_is_caught() {
+    fn a_merge_that_is_not_idempotent_is_caught() {
         let sum = broken(|_, conflict| {
             let marks: usize = conflict.iter().map(|version| version.value.len()).sum();
             Answer::Merged(vec![b'x'; marks])
@@ -401,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn an_average_and_a_vote_are_caught() {
+    fn keeping_the_median_or_choosing_by_a_combined_hash_is_caught() {
         let middle = broken(|_, conflict| Answer::Keep(conflict.len() / 2));
         assert!(matches!(middle.law, Law::Convergence | Law::Grouping), "{middle}");
         let hashed = broken(|_, conflict| {
@@ -427,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_name_nothing_or_grow_are_caught() {
+    fn invalid_indexes_and_oversized_values_are_caught() {
         assert_eq!(broken(|_, conflict| Answer::Keep(conflict.len())).law, Law::Answer);
         assert_eq!(broken(|_, _| Answer::KeepSome(Vec::new())).law, Law::Answer);
         assert_eq!(broken(|_, _| Answer::KeepSome(vec![1, 0])).law, Law::Answer);
@@ -435,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_of_a_counterexample_finds_it_again() {
+    fn the_seed_of_a_counterexample_reproduces_it() {
         let middle = |_: Life, conflict: &[Version]| Answer::Keep(conflict.len() / 2);
         let found = broken(middle);
         let again = check_resolver(&By(middle), &Options { seed: found.seed, cases: 1, until: None })
@@ -463,7 +469,7 @@ mod tests {
         }
     }
 
-    /// A resolver by metadata alone, as a function over a batch.
+    /// A test resolver that resolves a whole batch by metadata with a closure.
     struct OfBatch<F>(F);
 
     impl<F: Fn(&[&[Version]]) -> Vec<Answer>> Resolver for OfBatch<F> {
@@ -484,7 +490,7 @@ mod tests {
         }
     }
 
-    /// Above 1 KB, versions win over each other in a circle.
+    /// For values above 1 KiB, this resolver's order is cyclic, as in rock-paper-scissors.
     #[test]
     fn a_rule_that_fails_for_large_values_only_is_caught() {
         let wins = |a: &Version, b: &Version| match a.size.min(b.size) {
@@ -502,16 +508,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_by_the_position_in_the_batch_is_caught_and_found_again_by_its_seed() {
+    fn dependence_on_the_batch_position_is_caught_and_reproducible() {
         let answer = |(at, conflict): (usize, &&[Version])| match at % 7 {
             6 => Answer::Keep(0),
             _ => max_by(conflict, |version| version.written),
         };
         let seventh = OfBatch(|batch: &[&[Version]]| batch.iter().enumerate().map(answer).collect());
-        let found = check_resolver(&seventh, &Options::default()).expect_err("the seventh one is another");
+        let found = check_resolver(&seventh, &Options::default()).expect_err("the position matters");
         assert_eq!(found.law, Law::Batch);
         let again = check_resolver(&seventh, &Options { seed: found.seed, cases: 1, until: None });
-        assert_eq!(again.expect_err("the same"), found);
+        assert_eq!(again.expect_err("the seed reproduces the violation"), found);
     }
 
     #[test]

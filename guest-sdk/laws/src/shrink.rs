@@ -1,12 +1,13 @@
-//! From a history that breaks a law to the smallest one that can be found.
+//! Shrinks a history that violates a law to a small counterexample.
 
 use crate::history::{Fate, History, Step};
 use crate::law::{Breach, Broken, Options};
 
-/// Histories tried while shrinking.
+/// The maximum number of candidate histories to run while shrinking.
 const TRIES_MAX: usize = 4_000;
 
-/// Drops steps and simplifies writes for as long as the same law breaks and there is time.
+/// Removes steps and simplifies writes, as long as the same law is violated. Stops at the deadline or after `TRIES_MAX`
+/// candidates.
 pub(crate) fn shrink<W: Clone + PartialEq>(
     found: (History<W>, Breach),
     seed: u64,
@@ -35,7 +36,7 @@ pub(crate) fn shrink<W: Clone + PartialEq>(
     Broken { law, seed, cases: 1, reason, history: history.show(show), dropped: steps - history.steps.len() }
 }
 
-/// Every history that is one step smaller, the boldest first.
+/// Returns the histories that result from one simplification, with the largest reductions first.
 fn candidates<W: Clone + PartialEq>(history: &History<W>, simpler: impl Fn(&W) -> Vec<W>) -> Vec<History<W>> {
     let mut smaller = Vec::new();
     let mut with = |steps: Vec<Step<W>>| smaller.push(History { replicas: history.replicas, steps });
@@ -91,7 +92,7 @@ mod tests {
     use std::cell::Cell;
     use std::time::Instant;
 
-    /// Steps that were dropped, and histories that were tried, where each history breaks the law.
+    /// Shrinks a history for which every candidate fails. Returns the number of removed steps and of candidates run.
     fn shrunk(options: &Options) -> (usize, usize) {
         let tried = Cell::new(0);
         let breach = || Breach { law: Law::Order, reason: String::new() };
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_search_for_a_smaller_history_ends_with_the_time_for_it() {
+    fn shrinking_stops_at_the_deadline() {
         assert_eq!(shrunk(&Options::default()).0, 8);
         assert_eq!(shrunk(&Options { until: Some(Instant::now()), ..Options::default() }), (0, 0));
     }

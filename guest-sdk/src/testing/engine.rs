@@ -1,35 +1,39 @@
-//! Storage engines, opened natively on a disk in memory.
+//! Runs storage engines natively on an in-memory disk, for tests.
 
 use crate::bindings::storage_engine::exports::my_key_store::storage_engine::engine::Config;
 use crate::engine::{self, Batch, Change, Failure, Figures, FileError, Files, Range, Running, StorageEngine, rows};
 use mks_laws::{Broken, Disk, DiskError, Engine, Options, Passed, TABLES, check_engine as check};
 use std::rc::Rc;
 
-/// Memory of an instance, bytes.
+/// The memory limit passed to the engine under test.
 const MEMORY_BYTES: u64 = 256 << 20;
-/// Small, so that a scan has several pages.
+/// The page size of scans. It is small so that scans span several pages.
 const PAGE_BYTES: u32 = 200;
-/// A slice of maintenance, so that work is done in several.
+/// The byte budget of a `maintain` call. It is small so that maintenance takes several calls.
 const SLICE_BYTES: u32 = 400;
 
 /// A key and its value.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
-/// An engine that is open, as a node speaks to it.
+/// An open storage engine that a test can call as a node would.
 #[derive(Debug)]
 pub struct Opened<E: StorageEngine>(Running<E>);
 
-/// Looks for a history in which a storage engine breaks a law. `options` should make it do in a few kilobytes what it
-/// does in a gigabyte.
+/// Searches for a history in which a storage engine violates a law.
+///
+/// `settings` are the engine's options. Choose small sizes, so that a few kilobytes of data trigger work such as
+/// compaction.
 ///
 /// # Errors
-/// The smallest counterexample that was found.
+/// The smallest counterexample found.
 pub fn check_engine<E: StorageEngine>(settings: &[(&str, &str)], options: &Options) -> Result<Passed, Box<Broken>> {
     check(&|disk| Opened::<E>::open(disk, settings).map_err(in_words), options)
 }
 
+/// Asserts that a storage engine passes [`check_engine`] with the default [`Options`].
+///
 /// # Panics
-/// With the smallest counterexample, when the engine breaks a law.
+/// If the engine violates a law. The message shows the smallest counterexample found.
 #[track_caller]
 pub fn assert_engine<E: StorageEngine>(settings: &[(&str, &str)]) {
     if let Err(broken) = check_engine::<E>(settings, &Options::default()) {
@@ -42,10 +46,10 @@ fn in_words(failure: Failure) -> String {
 }
 
 impl<E: StorageEngine> Opened<E> {
-    /// Opens what is on a disk; an empty one is new.
+    /// Opens the store on `disk`, or creates a store if the disk is empty.
     ///
     /// # Errors
-    /// Those of the engine, and an option that it does not know.
+    /// If an option is unknown, or the engine fails to open.
     pub fn open(disk: &Disk, options: &[(&str, &str)]) -> Result<Self, Failure> {
         let options = crate::adapter::owned(options);
         let is_new = Files::names(disk)?.is_empty();
@@ -56,31 +60,31 @@ impl<E: StorageEngine> Opened<E> {
     /// Applies a batch.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any error of [`StorageEngine::write`].
     pub fn write(&mut self, batch: &[Change<'_>]) -> Result<(), Failure> {
         self.0.write(batch.iter().copied().collect::<Batch>().0)
     }
 
-    /// The value of a key, now or in a view.
+    /// Returns the value of a key in `view`, or the current value if `view` is `None`.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any error of [`StorageEngine::get`].
     pub fn get(&mut self, view: Option<u32>, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         self.0.get(view, table, key)
     }
 
-    /// A view of what is there now.
+    /// Opens a snapshot of all tables and returns its id.
     pub fn open_view(&mut self) -> u32 {
         self.0.open_view()
     }
 
-    /// All entries of a range, page by page.
+    /// Returns all entries of a range, which it reads page by page.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any error of [`StorageEngine::scan`].
     ///
     /// # Panics
-    /// When a page is empty and not the last one.
+    /// If a page other than the last is empty.
     pub fn scan(&mut self, view: u32, range: Range<'_>) -> Result<Vec<Entry>, Failure> {
         let (mut found, mut start) = (Vec::<Entry>::new(), range.start.to_vec());
         loop {
@@ -95,21 +99,21 @@ impl<E: StorageEngine> Opened<E> {
         }
     }
 
-    /// Nobody reads it any more.
+    /// Closes a view and drops its snapshot.
     pub fn close_view(&mut self, view: u32) {
         self.0.close_view(view);
     }
 
-    /// See [`StorageEngine::figures`].
+    /// Returns the engine's statistics.
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.0.figures()
     }
 
-    /// See [`StorageEngine::maintain`].
+    /// Runs one step of background work. Returns true if more work remains.
     ///
     /// # Errors
-    /// Those of the engine.
+    /// Any error of [`StorageEngine::maintain`].
     pub fn maintain(&mut self, bytes: u32, is_urgent: bool) -> Result<bool, Failure> {
         self.0.maintain(bytes, is_urgent)
     }
