@@ -1,43 +1,43 @@
-//! One entry of a segment, as it lies on the disk; numbers have their least byte first.
+//! The on-disk format of a log entry. Integers are little-endian. The columns below are offset, field, size and
+//! meaning.
 //!
 //! ```text
-//!  0  head    4  hash of everything from 4 to the end of the key
-//!  4  body    4  hash of the value
-//!  8  value   4  bytes of the value
-//! 12  key     2  bytes of the key
+//!  0  head    4  checksum of the bytes from offset 4 to the end of the key
+//!  4  body    4  checksum of the value
+//!  8  value   4  length of the value
+//! 12  key     2  length of the key
 //! 14  table   1
-//! 15  kind    1  and whether it is the last one of its batch, and a copy of a damaged value
-//! 16  the key, the value
+//! 15  kind    1  kind of entry, with the flags LAST and DAMAGED
+//! 16  the key, then the value
 //! ```
 //!
-//! The value has a hash of its own, so that a start need not read long ones, and so that a copy of a damaged value is
-//! as damaged as before. Such a copy is marked: at the end of the log a start would take it for a batch that was never
-//! written whole, and with it all that comes behind.
+//! The value has a separate checksum, so that startup can skip long values. It also keeps a corrupt value detectable
+//! after compaction copies it. Such a copy has the `DAMAGED` flag. Otherwise, recovery would mistake it for a torn
+//! write in the last segment and discard all later entries.
 
 use mks_guest_sdk::engine::Change;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes before the key.
+/// The size of the header that precedes the key.
 pub(crate) const HEAD_BYTES: usize = 16;
 
-/// Bit of the last byte of the head: a batch ends here.
+/// Flag in the last header byte: this entry is the last of its batch.
 const LAST: u8 = 0x80;
 
-/// Another one: the value was damaged already when it was copied.
+/// Flag in the last header byte: the value was already corrupt when compaction copied it.
 const DAMAGED: u8 = 0x40;
 
-/// What an entry says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Put,
     Delete,
-    /// Of all keys from the key on that are less than the value.
+    /// Deletes all keys from the entry's key (inclusive) to the entry's value (exclusive).
     DeleteRange,
-    /// Nothing comes after it in this segment.
+    /// Marks the end of a closed segment.
     End,
 }
 
-/// What stands before the key.
+/// The decoded header of an entry, without its checksums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     pub(crate) kind: Kind,
@@ -49,7 +49,8 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// Reads lengths that nobody has checked yet.
+    /// Parses a header without verifying its checksum, so the lengths are untrusted. Returns `None` for an unknown
+    /// kind.
     pub(crate) fn read(bytes: &[u8; HEAD_BYTES]) -> Option<Self> {
         let [_, _, _, _, _, _, _, _, v0, v1, v2, v3, k0, k1, table, marks] = *bytes;
         let kind = match marks & !(LAST | DAMAGED) {
@@ -65,34 +66,34 @@ impl Head {
         Some(Self { kind, table, is_last, is_damaged, key_bytes, value_bytes })
     }
 
-    /// Where the value begins.
+    /// Returns the offset of the value within the entry.
     pub(crate) fn value_at(&self) -> usize {
         HEAD_BYTES + self.key_bytes
     }
 
-    /// Bytes of the whole entry.
+    /// Returns the size of the whole entry.
     pub(crate) fn entry_bytes(&self) -> u64 {
         self.value_at() as u64 + u64::from(self.value_bytes)
     }
 }
 
-/// The end of a 64-bit hash: what is missed once in four billion damages is missed.
+/// Returns the low 32 bits of XXH3 as a checksum. It misses about one in four billion corruptions.
 fn hash(bytes: &[u8]) -> [u8; 4] {
     (xxh3_64(bytes) as u32).to_le_bytes()
 }
 
-/// Whether head and key are what was written; `bytes` ends with the key, or later.
+/// Verifies the checksum of the header and key. Returns false if `bytes` ends before the key does.
 pub(crate) fn is_whole(bytes: &[u8], head: &Head) -> bool {
     bytes.get(4..head.value_at()).is_some_and(|rest| hash(rest) == bytes[..4])
 }
 
-/// The value of a whole entry, if that is what was written.
+/// Returns the value of a complete entry, or `None` if the value's checksum does not match.
 pub(crate) fn value<'a>(bytes: &'a [u8], head: &Head) -> Option<&'a [u8]> {
     let value = &bytes[head.value_at()..];
     (hash(value) == bytes[4..8]).then_some(value)
 }
 
-/// Adds an entry.
+/// Appends the entry for a change to `out`.
 pub(crate) fn push(out: &mut Vec<u8>, change: &Change<'_>, is_last: bool) {
     let (kind, table, key, value) = match *change {
         Change::Put { table, key, value } => (0, table, key, value),
@@ -102,7 +103,7 @@ pub(crate) fn push(out: &mut Vec<u8>, change: &Change<'_>, is_last: bool) {
     push_raw(out, (kind, is_last), table, key, value);
 }
 
-/// Adds the end of a segment.
+/// Appends the end-of-segment marker to `out`.
 pub(crate) fn push_end(out: &mut Vec<u8>) {
     push_raw(out, (3, true), 0, &[], &[]);
 }
@@ -119,7 +120,7 @@ fn push_raw(out: &mut Vec<u8>, (kind, is_last): (u8, bool), table: u8, key: &[u8
     out.extend_from_slice(value);
 }
 
-/// Adds a copy of a whole entry, as a batch of its own.
+/// Appends a copy of a complete entry to `out`, as a batch of its own. Sets `DAMAGED` if the value is corrupt.
 pub(crate) fn push_copy(out: &mut Vec<u8>, entry: &[u8], head: &Head) {
     let start = out.len();
     out.extend_from_slice(entry);

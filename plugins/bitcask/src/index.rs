@@ -1,28 +1,27 @@
-//! Where the value of each key lies: a sorted map whose copies share what has not changed since.
+//! The in-memory index: a copy-on-write sorted map from each key to the location of its log entry.
 //!
-//! Keys lie packed in leaves of about a hundred. A view takes a reference; the first write after it copies the list of
-//! leaves, and each leaf when that is written to. So a key costs little more than its bytes, and a view nothing at
-//! first.
+//! Keys are packed into leaves of about a hundred, so a key costs little more than its bytes. A view only clones a
+//! reference. The first write after that copies the list of leaves, and each leaf is copied when it is first modified.
 
 use std::rc::Rc;
 
-/// Keys of a full leaf. A larger one moves more bytes with each new key, smaller ones make a longer list to copy.
+/// The maximum number of keys in a leaf. Larger leaves move more bytes per insert, and smaller leaves make the list of
+/// leaves longer to copy.
 const LEAF_KEYS_MAX: usize = 128;
-/// Bytes of its keys, unless it has only one.
+/// The maximum combined size of the keys in a leaf, unless the leaf has only one key.
 const LEAF_BYTES_MAX: usize = 16 << 10;
 
-/// Where an entry lies.
+/// The location of an entry in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
-    /// Number of the segment.
+    /// The number of the segment.
     pub(crate) segment: u32,
-    /// Its first byte there.
+    /// The offset of the entry in the segment.
     pub(crate) at: u32,
-    /// Bytes of the value.
     pub(crate) value_bytes: u32,
 }
 
-/// See the [module](self).
+/// The index of one table. Clones are cheap and share unmodified leaves.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     leaves: Rc<Vec<Rc<Leaf>>>,
@@ -47,7 +46,7 @@ impl Leaf {
         (0..self.places.len()).map(|i| (self.key(i), self.places[i]))
     }
 
-    /// Where a key is, or where it would be.
+    /// Binary search. Returns `Ok` with the position of the key, or `Err` with the position at which to insert it.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.places.len());
         while low < high {
@@ -87,7 +86,7 @@ impl Leaf {
         self.places.len() > LEAF_KEYS_MAX || (self.keys.len() > LEAF_BYTES_MAX && self.places.len() > 1)
     }
 
-    /// Keeps the first half of its keys and returns the others.
+    /// Moves the upper half of the keys into a new leaf, and returns that leaf.
     fn split(&mut self) -> Self {
         let half = self.places.len() / 2;
         let bytes = self.ends[half - 1];
@@ -97,22 +96,21 @@ impl Leaf {
 }
 
 impl Index {
-    /// Number of keys.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// About what it takes of memory.
+    /// Returns the estimated memory use of the index.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What a key costs. Leaves are half empty after a split.
+    /// Estimates the memory use of one key. The factor 3/2 accounts for leaves being half empty after a split.
     pub(crate) fn cost(key: &[u8]) -> usize {
         (key.len() + size_of::<u32>() + size_of::<Place>()) * 3 / 2
     }
 
-    /// The leaf in which a key is or would be.
+    /// Returns the position of the leaf that contains `key`, or that would contain it.
     fn leaf(&self, key: &[u8]) -> usize {
         self.leaves.partition_point(|leaf| leaf.key(0) <= key).saturating_sub(1)
     }
@@ -122,7 +120,7 @@ impl Index {
         leaf.find(key).ok().map(|i| leaf.places[i])
     }
 
-    /// Returns where the key lay before.
+    /// Inserts or updates a key, and returns its previous location.
     pub(crate) fn insert(&mut self, key: &[u8], place: Place) -> Option<Place> {
         let at = self.leaf(key);
         let leaves = Rc::make_mut(&mut self.leaves);
@@ -143,7 +141,7 @@ impl Index {
         None
     }
 
-    /// Returns where the key lay.
+    /// Removes a key and returns its location.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Place> {
         let at = self.leaf(key);
         let i = self.leaves.get(at)?.find(key).ok()?;
@@ -158,7 +156,7 @@ impl Index {
         Some(place)
     }
 
-    /// The keys from `start` on, in order.
+    /// Iterates in order over the keys that are greater than or equal to `start`.
     pub(crate) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], Place)> {
         let at = self.leaf(start);
         let skipped = self.leaves.get(at).map_or(0, |leaf| leaf.find(start).unwrap_or_else(|i| i));
@@ -189,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_few_keys_are_left_of_many_takes_little_memory() {
+    fn removing_most_keys_releases_their_memory() {
         let mut index = Index::default();
         let keys: Vec<String> = (0..20_000).map(|n| format!("{n:060}")).collect();
         for key in &keys {
@@ -198,16 +196,16 @@ mod tests {
         keys.iter().enumerate().filter(|(n, _)| n % 50 > 0).for_each(|(_, key)| _ = index.remove(key.as_bytes()));
         let taken = |leaf: &Leaf| leaf.keys.capacity() + leaf.places.capacity() * size_of::<Place>();
         let taken: usize = index.leaves.iter().map(|leaf| taken(leaf)).sum();
-        assert!(taken < 4 * index.bytes(), "{taken} bytes, and {} are known of", index.bytes());
+        assert!(taken < 4 * index.bytes(), "{taken} bytes, but the estimate is {}", index.bytes());
     }
 
     #[test]
-    fn it_is_a_sorted_map_and_its_copies_stay_as_they_were() {
+    fn it_behaves_like_a_sorted_map_and_clones_are_snapshots() {
         let mut random = Random::new(1);
         let (mut index, mut model, mut copies) = (Index::default(), BTreeMap::new(), Vec::new());
         for n in 0..20_000 {
             let key = key(&mut random);
-            // First it grows, then it shrinks.
+            // Inserts dominate at first and removals later, so the index grows and then shrinks.
             if random.below(20_000) > n {
                 assert_eq!(index.insert(&key, place(n)), model.insert(key.clone(), place(n)));
             } else {
@@ -230,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_one_is_as_a_new_one() {
+    fn removing_all_keys_leaves_an_empty_index() {
         let mut index = Index::default();
         for n in 0..1_000_u64 {
             index.insert(&n.to_be_bytes(), place(n));

@@ -1,15 +1,15 @@
-//! A storage engine in the manner of Bitcask (Sheehy and Smith, "Bitcask: A Log-Structured Hash Table for Fast
-//! Key/Value Data", 2010): all batches go to the end of a log, and an index in memory knows where the value of each
-//! key lies.
+//! A log-structured storage engine modelled on Bitcask. Batches are appended to a log, and an in-memory index maps each
+//! key to the location of its value.
 //!
-//! A write is one append, and a read is one read, whatever else is there. The price is memory, about 60 bytes and the
-//! key for each one, and a start that reads the log. Other than in the paper the index is sorted, because tables are
-//! scanned.
+//! See Sheehy and Smith, "Bitcask: A Log-Structured Hash Table for Fast Key/Value Data", 2010. Unlike in the paper, the
+//! index is sorted, to support scans.
 //!
-//! Space comes back from the front: what is still alive in the first segment is written once more at the end, and then
-//! the segment goes. Whatever was deleted in it has nothing before it that could come back, so deletes need no care at
-//! all. It begins when more than half of the log is dead, so that each byte is written about twice in its life at
-//! most; where the disk is about full, earlier.
+//! A write costs one append and a read costs one file read, regardless of the size of the store. In exchange, each key
+//! takes about 60 bytes of memory plus its length, and startup replays the log.
+//!
+//! Compaction copies the live entries of the oldest segment to the end of the log, then deletes the segment. It can
+//! drop delete entries, because no older entry exists that could reappear. Compaction starts when more than half of the
+//! log is dead, so each byte is written about twice at most. It starts earlier if the disk is nearly full.
 
 mod entry;
 mod index;
@@ -23,32 +23,33 @@ use mks_guest_sdk::engine::{Batch, Change, Failure, Figures, Opening, Page, Rang
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// A segment that has this many bytes gets no further batch.
+/// The default size at which a segment is closed and a new segment starts.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// The index may have one in so many bytes of the memory: while views are read a part of it is there twice, and a batch
-/// needs room as well.
+/// The index may use 1/`INDEX_SHARE` of the memory budget. The remainder is for batches, and for index leaves that are
+/// copied while views are open.
 const INDEX_SHARE: u64 = 3;
-/// What is said of the index in parts of it.
+/// The index's memory is divided into this many parts, to set a limit per table.
 const PARTS: usize = 16;
-/// Keys that are deleted at once.
+/// The number of keys that a range delete collects and removes at a time.
 const RANGE_KEYS: usize = 1_000;
 
-/// See the [crate].
+/// The `bitcask` storage engine: an append-only log with an in-memory index.
 pub struct Bitcask {
     log: Log,
     tables: Vec<Index>,
-    /// Bytes of the entries that the index knows.
+    /// The combined size of the log entries that the index refers to.
     live_bytes: u64,
     index_bytes_max: usize,
     segment_bytes: u64,
-    /// Segments at the front of the log of which nothing is alive. Each one goes when nobody has a view any more that
-    /// was opened before: when nobody else holds this.
+    /// One reference count per compacted segment at the front of the log, held by the views that may still read the
+    /// segment. Segments are deleted in order, each once no view holds its count.
     given_up: VecDeque<Rc<()>>,
-    /// For the next one.
+    /// The reference count that new views hold. It moves to `retired` when the next segment is fully compacted.
     held: Rc<()>,
-    /// How much of the first segment behind them was looked through.
+    /// The offset that compaction has reached in the oldest segment that is not retired.
     cleaned_bytes: u64,
-    /// It could not be: it stays, and no writer waits for that.
+    /// True if the last compaction step failed or had no disk space. The engine then reports no backpressure, because
+    /// waiting would not help writers.
     is_stuck: bool,
 }
 
@@ -58,7 +59,7 @@ impl std::fmt::Debug for Bitcask {
     }
 }
 
-/// The tables at one instant.
+/// A snapshot of the index of every table. It prevents the deletion of the segments that it refers to.
 pub struct View {
     tables: Vec<Index>,
     _holds: Rc<()>,
@@ -70,7 +71,8 @@ impl std::fmt::Debug for View {
     }
 }
 
-/// How full the index may become by new keys of a table: see `config.tables` of the contract.
+/// Returns how many of the `PARTS` of the index's memory may be in use when a table adds a key. `config.tables` in
+/// `storage-engine.wit` explains the priorities.
 const fn parts(table: u8) -> usize {
     match table {
         0 | 3 => 14,
@@ -79,12 +81,12 @@ const fn parts(table: u8) -> usize {
     }
 }
 
-/// Bytes of a put.
+/// Returns the size of the log entry of a put.
 fn entry_bytes(key: &[u8], place: Place) -> u64 {
     (HEAD_BYTES + key.len()) as u64 + u64::from(place.value_bytes)
 }
 
-/// What a change does to the index. Returns by how many bytes more, and fewer, of the log are alive.
+/// Applies a change to the index. Returns the number of log bytes that became live, and the number that became dead.
 fn apply(tables: &mut [Index], change: &Change<'_>, place: Place) -> (u64, u64) {
     let dead = |key: &[u8], place: Option<Place>| place.map_or(0, |place| entry_bytes(key, place));
     match *change {
@@ -113,8 +115,8 @@ impl Bitcask {
         self.live_bytes = self.live_bytes + born - dead;
     }
 
-    /// Refuses new keys for which there is no memory. The last of it is for a node's own tables: a delete, and all that
-    /// gives memory back, brings keys for those.
+    /// Rejects a batch whose new keys exceed the memory limit of the index. The last parts of the memory are reserved
+    /// for the node's internal tables. Deleting records, which frees memory, adds keys to those tables.
     fn check_room(&self, batch: &Batch) -> Result<(), Failure> {
         let puts = || {
             batch.iter().filter_map(|change| match change {
@@ -137,18 +139,19 @@ impl Bitcask {
         Err(Failure::Full(format!("bitcask keeps all keys in memory, and {keys} keys use all {max} bytes")))
     }
 
-    /// Bytes of the log that could be had back.
+    /// Returns the number of log bytes that compaction could reclaim.
     fn dead_bytes(&self) -> u64 {
         self.log.bytes_without(self.given_up.len()).saturating_sub(self.live_bytes)
     }
 
-    /// Bytes that may be dead before anything is done about it. Where space is dear, each byte is written up to 16
-    /// times.
+    /// Returns the number of dead bytes above which compaction starts. The urgent threshold is lower, at the cost of
+    /// writing each byte up to 16 times.
     fn dead_bytes_max(&self, is_urgent: bool) -> u64 {
         self.live_bytes / if is_urgent { 16 } else { 1 } + 2 * self.segment_bytes
     }
 
-    /// Looks through a part of the first segment that is not given up, and writes what is alive there once more.
+    /// Compacts about `bytes` bytes of the oldest segment that is not retired, by copying its live entries to the end
+    /// of the log.
     fn clean(&mut self, bytes: u32) -> Result<(), Failure> {
         let segment = self.log.first() + self.given_up.len() as u32;
         let mut reader = self.log.reader(segment, self.cleaned_bytes)?;
@@ -252,7 +255,7 @@ impl StorageEngine for Bitcask {
 
     fn figures(&self) -> Figures {
         let (dead, max) = (self.dead_bytes(), self.dead_bytes_max(false));
-        // Writers wait when it is twice of what it should be.
+        // The pressure reaches 1, which blocks writers, when the dead bytes are twice the compaction threshold.
         let pressure = if self.is_stuck { 0.0 } else { dead.saturating_sub(max) as f32 / max as f32 };
         Figures { entries: self.tables.iter().map(|table| table.len() as u64).collect(), pressure }
     }
@@ -262,11 +265,11 @@ impl StorageEngine for Bitcask {
             self.log.remove_first()?;
             self.given_up.pop_front();
         }
-        // The last segment is being written to.
+        // The last segment is still being appended to, so it cannot be compacted.
         let can_clean = self.log.len() > self.given_up.len() + 1;
         if can_clean && (self.cleaned_bytes > 0 || self.dead_bytes() > self.dead_bytes_max(is_urgent)) {
             if bytes == 0 {
-                // Nobody waits for what can't go on.
+                // Compaction needs disk space for copies. Do not block writers while it cannot make progress.
                 self.is_stuck = true;
                 return Ok(false);
             }
@@ -301,14 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_what_a_map_would_through_restarts_and_power_cuts() {
+    fn it_behaves_like_a_map_across_restarts_and_power_cuts() {
         assert_engine::<Bitcask>(SMALL);
     }
 
     #[test]
-    fn what_was_written_over_gives_its_space_back_and_a_view_holds_it_until_it_is_closed() {
+    fn overwritten_entries_are_reclaimed_once_no_view_needs_them() {
         let disk = Disk::default();
-        let mut engine = open(&disk).expect("a new one");
+        let mut engine = open(&disk).expect("a new store");
         engine.write(&[put(b"old", &[1; 100])]).expect("written");
         let view = engine.open_view();
         for n in 0..200_u8 {
@@ -321,21 +324,21 @@ mod tests {
         engine.close_view(view);
         while engine.maintain(500, false).expect("maintained") {}
         assert!(bytes(&disk) < 5_000, "{} bytes for two entries", bytes(&disk));
-        let mut engine = open(&disk).expect("an old one");
+        let mut engine = open(&disk).expect("reopened");
         assert_eq!(engine.get(None, 0, b"old"), Ok(Some(vec![1; 100])));
         assert_eq!(engine.get(None, 0, b"key"), Ok(Some(vec![199; 100])));
     }
 
     #[test]
-    fn where_the_disk_is_about_full_less_may_be_dead() {
+    fn compaction_starts_earlier_if_the_disk_is_nearly_full() {
         let disk = Disk::default();
-        let mut engine = open(&disk).expect("a new one");
+        let mut engine = open(&disk).expect("a new store");
         for n in 0..150_u8 {
             engine.write(&[put(&[n % 100], &[n; 100])]).expect("written");
         }
         while engine.maintain(500, false).expect("maintained") {}
         let before = bytes(&disk);
-        assert_eq!((engine.maintain(0, true), bytes(&disk)), (Ok(false), before), "there is no room for copies");
+        assert_eq!((engine.maintain(0, true), bytes(&disk)), (Ok(false), before), "no space for copies");
         while engine.maintain(500, true).expect("maintained") {}
         assert!(before > 17_000 && bytes(&disk) < 16_000, "{before} and then {} bytes", bytes(&disk));
         for n in 0..100_u8 {
@@ -344,9 +347,9 @@ mod tests {
     }
 
     #[test]
-    fn writers_are_held_up_when_nobody_cleans() {
+    fn backpressure_rises_without_compaction() {
         let disk = Disk::default();
-        let mut engine = open(&disk).expect("a new one");
+        let mut engine = open(&disk).expect("a new store");
         let mut pressure = 0.0;
         for n in 0..60 {
             engine.write(&[put(b"key", &[n; 100])]).expect("written");
@@ -359,10 +362,10 @@ mod tests {
     }
 
     #[test]
-    fn damage_in_a_finished_segment_is_told_and_in_the_last_one_ends_it() {
+    fn corruption_fails_in_a_closed_segment_and_truncates_the_last_segment() {
         let filled = || {
             let disk = Disk::default();
-            let mut engine = open(&disk).expect("a new one");
+            let mut engine = open(&disk).expect("a new store");
             for n in 0..30_u8 {
                 engine.write(&[put(&[n], &[n; 100])]).expect("written");
             }
@@ -370,10 +373,10 @@ mod tests {
         };
         let disk = filled();
         disk.damage("0000000002.log", |bytes| bytes[4] ^= 1);
-        assert!(matches!(open(&disk), Err(Failure::Damaged(_))), "a head");
+        assert!(matches!(open(&disk), Err(Failure::Damaged(_))), "a corrupt header");
         let disk = filled();
         disk.damage("0000000002.log", |bytes| bytes[HEAD_BYTES + 1] ^= 1);
-        let mut engine = open(&disk).expect("values are looked at when they are read");
+        let mut engine = open(&disk).expect("values are verified on read, not on open");
         assert!(matches!(engine.get(None, 0, &[9]), Err(Failure::Damaged(_))));
         assert_eq!(engine.get(None, 0, &[10]), Ok(Some(vec![10; 100])));
         let disk = filled();
@@ -381,35 +384,35 @@ mod tests {
         assert!(matches!(open(&disk), Err(Failure::Damaged(_))), "a segment in the middle");
         let disk = filled();
         disk.damage("0000000004.log", |bytes| bytes[4] ^= 1);
-        let mut engine = open(&disk).expect("that may be the end of a crash");
+        let mut engine = open(&disk).expect("a corrupt tail counts as a torn write");
         assert_eq!(engine.get(None, 0, &[26]), Ok(Some(vec![26; 100])));
         assert_eq!(engine.get(None, 0, &[29]), Ok(None));
     }
 
     #[test]
-    fn a_copy_of_a_damaged_value_takes_nothing_with_it() {
+    fn copying_a_corrupt_value_does_not_lose_later_entries() {
         let disk = Disk::default();
-        let mut engine = open(&disk).expect("a new one");
+        let mut engine = open(&disk).expect("a new store");
         engine.write(&[put(b"old", &[1; 100])]).expect("written");
         disk.damage("0000000001.log", |bytes| bytes[HEAD_BYTES + 3] ^= 1);
         let mut n = 0;
-        // Until the first segment is copied to the end of the log.
+        // Write until compaction copies the first segment to the end of the log.
         while !engine.maintain(2_000, false).expect("maintained") {
             n += 1;
             engine.write(&[put(b"key", &[n; 100])]).expect("written");
         }
         engine.write(&[put(b"new", &[2; 100])]).expect("written");
-        let mut engine = open(&disk).expect("an old one");
-        assert_eq!(engine.get(None, 0, b"new"), Ok(Some(vec![2; 100])), "it lies behind the copy");
+        let mut engine = open(&disk).expect("reopened");
+        assert_eq!(engine.get(None, 0, b"new"), Ok(Some(vec![2; 100])), "written after the copy");
         assert_eq!(engine.get(None, 0, b"key"), Ok(Some(vec![n; 100])));
-        assert!(matches!(engine.get(None, 0, b"old"), Err(Failure::Damaged(_))), "and that is still told");
+        assert!(matches!(engine.get(None, 0, b"old"), Err(Failure::Damaged(_))), "corruption is still reported");
     }
 
     #[test]
-    fn when_the_memory_is_full_new_keys_are_refused_and_nothing_else() {
+    fn a_full_index_rejects_only_new_keys() {
         let files: Rc<dyn mks_guest_sdk::engine::Files> = Rc::new(Disk::default());
         let config = mks_guest_sdk::adapter::Config::default();
-        let mut engine = Bitcask::open(Opening { config, tables: 5, is_new: true, files }).expect("a new one");
+        let mut engine = Bitcask::open(Opening { config, tables: 5, is_new: true, files }).expect("created");
         engine.index_bytes_max = Index::cost(&[0; 3]) * PARTS;
         let mut write = |batch: &[Change<'_>]| engine.write(&batch.iter().copied().collect());
         let note = |table, key| Change::Put { table, key, value: b"" };
@@ -418,9 +421,9 @@ mod tests {
         }
         assert!(matches!(write(&[put(b"one", b"1")]), Err(Failure::Full(_))));
         assert!(matches!(write(&[note(3, b"one")]), Err(Failure::Full(_))), "a hint");
-        assert_eq!(write(&[put(&[0; 3], b"2"), note(4, b"sum")]), Ok(()), "room is kept for what a delete brings");
+        assert_eq!(write(&[put(&[0; 3], b"2"), note(4, b"sum")]), Ok(()), "memory is reserved for digests");
         assert!(matches!(write(&[note(4, b"two")]), Err(Failure::Full(_))));
-        assert_eq!(write(&[note(1, b"log")]), Ok(()), "and for that without which a node stops");
+        assert_eq!(write(&[note(1, b"log")]), Ok(()), "memory is reserved for the epoch log");
         assert_eq!(write(&[Change::Delete { table: 0, key: &[0; 3] }]), Ok(()));
         assert!(matches!(write(&[put(b"one", b"1")]), Err(Failure::Full(_))));
         assert_eq!(
@@ -431,16 +434,16 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_gone_already_takes_no_other_with_it() {
+    fn a_missing_retired_segment_does_not_cause_data_loss() {
         let disk = Disk::default();
-        let mut engine = open(&disk).expect("a new one");
+        let mut engine = open(&disk).expect("a new store");
         engine.write(&[put(b"old", &[1; 100])]).expect("written");
         let view = engine.open_view();
         for n in 0..200_u8 {
             engine.write(&[put(b"key", &[n; 100]), put(&[n], &[n; 10])]).expect("written");
             while engine.maintain(500, false).expect("maintained") {}
         }
-        disk.remove("0000000001.log").expect("somebody tidies up");
+        disk.remove("0000000001.log").expect("the segment exists");
         engine.close_view(view);
         while engine.maintain(500, false).expect("maintained") {}
         for n in 0..200_u8 {

@@ -1,23 +1,24 @@
-//! The segments: numbered files of entries, of which only the last one grows.
+//! The append-only log: a sequence of numbered segment files, of which only the last grows.
 //!
 //! ```text
-//! 0000000007.first    the segments before this one are given up; the name is all that counts
-//! 0000000007.log      ... entries, and one that says that this is the end
-//! 0000000008.log      ... entries
+//! 0000000007.first    an empty file; its name marks all earlier segments as obsolete
+//! 0000000007.log      a closed segment: entries, then an end marker
+//! 0000000008.log      the active segment: entries
 //! ```
 //!
-//! A segment is on the disk before the next one begins. So a crash can leave an unfinished end in the last one alone,
-//! and anything that makes no sense elsewhere is damage.
+//! A segment is synced before the next segment is created. A crash can therefore leave a torn write only in the last
+//! segment. An invalid entry in any other segment is corruption.
 
 use crate::entry::{self, HEAD_BYTES, Head, Kind};
 use crate::index::Place;
 use mks_guest_sdk::engine::{Change, Failure, FileError, Files};
 use std::rc::Rc;
 
-/// What is read or written at once, bytes, unless one entry has more.
+/// The size of the read and write buffers. A single entry may exceed it.
 const CHUNK_BYTES: usize = 1 << 20;
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// That is 256 GiB. A segment is copied before its space is free, so larger ones need more of the disk.
+/// The segment size doubles each time the log grows by this many segments (256 GiB at the default size). Compaction
+/// copies a segment before it frees it, so larger segments need more free disk space.
 const SEGMENTS_OF_ONE_SIZE: usize = 4_096;
 
 fn name(segment: u32) -> String {
@@ -28,7 +29,7 @@ fn first_name(segment: u32) -> String {
     format!("{segment:010}.first")
 }
 
-/// The numbers of the files of one kind.
+/// Returns the sorted numbers of all files whose names end with `kind`.
 fn numbers(files: &dyn Files, kind: &str) -> Result<Vec<u32>, Failure> {
     let names = files.names()?;
     let mut numbers: Vec<u32> = names.iter().filter_map(|file| file.strip_suffix(kind)?.parse().ok()).collect();
@@ -40,26 +41,26 @@ fn damaged(segment: u32, what: &str) -> Failure {
     Failure::Damaged(format!("{} {what}", name(segment)))
 }
 
-/// After a sync that failed nobody knows what the disk has.
+/// After a failed sync the contents of the disk are unknown, so the engine is broken.
 fn unsynced(_: FileError) -> Failure {
     Failure::Broken("a file could not be synced".into())
 }
 
-/// See the [module](self).
+/// The segment files of one store.
 pub(crate) struct Log {
     files: Rc<dyn Files>,
     first: u32,
-    /// Bytes of each segment that counts, up to the end of its last whole batch.
+    /// The length of each segment from `first` on, up to the end of its last complete batch.
     lengths: Vec<u32>,
     segment_bytes: u32,
-    /// The last segment has its end already, and the next one could not be made.
+    /// True if the last segment already has its end marker, but the next segment has not been created.
     is_ended: bool,
-    /// Something lies behind the last whole batch of the last segment.
+    /// True if the last segment has leftover bytes after its last complete batch.
     is_torn: bool,
 }
 
 impl Log {
-    /// Makes the first segment.
+    /// Creates a log with one empty segment.
     pub(crate) fn create(files: Rc<dyn Files>, segment_bytes: u32) -> Result<Self, Failure> {
         let log = Self { files, first: 1, lengths: vec![0], segment_bytes, is_ended: false, is_torn: false };
         log.files.create(&name(1))?;
@@ -67,12 +68,12 @@ impl Log {
         Ok(log)
     }
 
-    /// Finds the segments; [`Self::replay`] reads them.
+    /// Lists the segments and removes obsolete files. Call [`Self::replay`] next to read the segments.
     pub(crate) fn open(files: Rc<dyn Files>, segment_bytes: u32) -> Result<Self, Failure> {
         let mut firsts = numbers(&*files, ".first")?;
         let first = firsts.pop().ok_or_else(|| Failure::Damaged("no file says which segment is the first".into()))?;
         let mut segments = numbers(&*files, ".log")?;
-        // What was given up may have outlived a crash.
+        // A crash may have left obsolete segments behind.
         let given_up = segments.partition_point(|segment| *segment < first);
         segments.drain(..given_up).try_for_each(|segment| files.remove(&name(segment)))?;
         firsts.iter().try_for_each(|earlier| files.remove(&first_name(*earlier)))?;
@@ -89,12 +90,12 @@ impl Log {
         self.first
     }
 
-    /// Number of segments.
+    /// Returns the number of segments.
     pub(crate) fn len(&self) -> usize {
         self.lengths.len()
     }
 
-    /// Bytes of all segments but so many at the front.
+    /// Returns the combined size of all segments except the first `retired`.
     pub(crate) fn bytes_without(&self, given_up: usize) -> u64 {
         self.lengths[given_up..].iter().map(|length| u64::from(*length)).sum()
     }
@@ -103,7 +104,7 @@ impl Log {
         self.first + self.lengths.len() as u32 - 1
     }
 
-    /// Bytes of the last segment.
+    /// Returns the length of the last segment.
     fn length(&self) -> u32 {
         self.lengths[self.lengths.len() - 1]
     }
@@ -113,7 +114,7 @@ impl Log {
         self.lengths[last] = length;
     }
 
-    /// Hands over all whole batches in order, change by change, and where each of them lies.
+    /// Calls `apply` with each change of every complete batch and its location, in log order.
     pub(crate) fn replay(&mut self, mut apply: impl FnMut(&Change<'_>, Place)) -> Result<(), Failure> {
         for i in 0..self.lengths.len() {
             let segment = self.first + i as u32;
@@ -121,8 +122,9 @@ impl Log {
             let mut reader = self.reader(segment, 0)?;
             let written = reader.length;
             let (mut batch, mut length, mut is_ended) = (Vec::new(), 0, false);
-            // Values of earlier segments were on the disk before the next one began, and those that are marked were
-            // damaged before they came here: whoever reads one checks it.
+            // Verify values only where a torn write is possible, which is in the last segment. Skip values flagged as
+            // damaged, which were corrupt before they were copied. Reads verify every value. The value of a range
+            // delete is its upper bound, so it is always verified.
             while let Step::Entry(Entry { head, place, bytes }) = reader.next(is_last)? {
                 let is_range = head.kind == Kind::DeleteRange;
                 let is_checked = is_range || is_last && !head.is_damaged;
@@ -155,14 +157,14 @@ impl Log {
         Ok(())
     }
 
-    /// Reads a segment from `at` on.
+    /// Returns a reader for a segment, starting at offset `at`.
     pub(crate) fn reader(&self, segment: u32, at: u64) -> Result<Reader<'_>, Failure> {
         let name = name(segment);
         let length = self.files.length(&name)?;
         Ok(Reader { files: &*self.files, name, segment, length, at, chunk: Vec::new(), chunk_at: 0 })
     }
 
-    /// The entry of `key`, checked, and where its value begins.
+    /// Reads and verifies the entry of `key`. Returns the whole entry and the offset of its value.
     pub(crate) fn read(&self, key: &[u8], place: Place) -> Result<(Vec<u8>, usize), Failure> {
         let value_at = HEAD_BYTES + key.len();
         let wrong = || damaged(place.segment, "has a damaged value");
@@ -177,7 +179,7 @@ impl Log {
         }
     }
 
-    /// Puts a batch at the end, and says where each change lies. After an error nothing of it is there.
+    /// Appends a batch and returns the location of each change. After an error, no part of the batch is in the log.
     pub(crate) fn append<'a>(&mut self, batch: impl Iterator<Item = Change<'a>>) -> Result<Vec<Place>, Failure> {
         self.begin()?;
         let mut batch = batch.peekable();
@@ -190,7 +192,7 @@ impl Log {
         self.finish(written)
     }
 
-    /// Puts copies of entries at the end, each as a batch of its own.
+    /// Appends copies of entries for compaction, each as a batch of its own.
     pub(crate) fn append_copies(&mut self, copies: &[(Head, Vec<u8>)]) -> Result<Vec<Place>, Failure> {
         self.begin()?;
         let mut written = Written { places: Vec::new(), chunk: Vec::new(), length: self.length() };
@@ -201,10 +203,12 @@ impl Log {
         self.finish(written)
     }
 
-    /// Makes the last segment ready to grow, or a new one.
+    /// Prepares the log for an append: truncates a torn write, and starts a new segment if the last segment is full or
+    /// closed.
     fn begin(&mut self) -> Result<(), Failure> {
         if self.is_torn {
-            // On the disk before anything else, or what lies behind the cut might come back behind it.
+            // Sync the truncation before appending. Otherwise a crash could bring back the old bytes after the new
+            // entries.
             let last = name(self.last());
             self.files.cut(&last, self.length().into())?;
             self.files.sync(&last).map_err(unsynced)?;
@@ -213,8 +217,8 @@ impl Log {
         if self.length() < self.full_at() && !self.is_ended { Ok(()) } else { self.next_segment() }
     }
 
-    /// Bytes at which a segment gets no further batch. Segments grow with their number: a directory has only so many
-    /// files, and once there is none left, none can be given back.
+    /// Returns the size at which the last segment is closed. The size grows with the number of segments, because the
+    /// directory has a file limit. At that limit, compaction could not create the files that it needs to free others.
     fn full_at(&self) -> u32 {
         let doublings = (self.lengths.len() / SEGMENTS_OF_ONE_SIZE).min(20);
         (u64::from(self.segment_bytes) << doublings).min(SEGMENT_BYTES_MAX) as u32
@@ -237,7 +241,7 @@ impl Log {
         Ok(())
     }
 
-    /// The next entry comes here; a full chunk goes to the file before.
+    /// Records the location of the next entry. Flushes the write buffer first if it is full.
     fn place(&self, written: &mut Written, value_bytes: u32) -> Result<(), Failure> {
         if written.chunk.len() >= CHUNK_BYTES {
             self.flush(written)?;
@@ -264,15 +268,15 @@ impl Log {
         Ok(written.places)
     }
 
-    /// Brings all of it to the disk.
+    /// Syncs the last segment and the directory, which makes the whole log durable.
     pub(crate) fn sync(&self) -> Result<(), Failure> {
         self.files.sync(&name(self.last())).and_then(|()| self.files.sync_names()).map_err(unsynced)
     }
 
-    /// Gives up the first segment: what it held lies elsewhere, on the disk.
+    /// Deletes the first segment. Its live entries must already have durable copies in later segments.
     ///
-    /// Damage at the end of the last segment is taken for the end of a crash, and copies of what was written long ago
-    /// must not go with it: they may lie there, so that segment ends first.
+    /// Closes the last segment first, because it may contain those copies. Recovery treats corruption in the last
+    /// segment as a torn write and discards the rest, which must not lose old data.
     pub(crate) fn remove_first(&mut self) -> Result<(), Failure> {
         if self.length() > 0 {
             self.begin()?;
@@ -285,21 +289,23 @@ impl Log {
         let given_up = self.first;
         self.first += 1;
         self.lengths.remove(0);
-        // If one of them stays, the next start removes it. To fail for that would be to give up another segment.
+        // Ignore errors, because the next start removes leftover files. If this call failed, its retry would delete
+        // another segment.
         let _ = (self.files.remove(&name(given_up)), self.files.remove(&first_name(given_up)));
         Ok(())
     }
 }
 
-/// What is being appended.
+/// The state of an append in progress.
 struct Written {
     places: Vec<Place>,
     chunk: Vec<u8>,
-    /// Of the segment, with what was flushed.
+    /// The length of the segment, including the chunks flushed by this append.
     length: u32,
 }
 
-/// A change out of what follows an entry's head; none for the end of a segment. A put comes without its value.
+/// Decodes a change from the bytes after an entry's header. Returns `None` for an end marker. The value of a put is
+/// left empty.
 fn change<'a>(head: &Head, bytes: &'a [u8]) -> Option<Change<'a>> {
     let (key, value) = bytes.split_at(head.key_bytes);
     let table = head.table;
@@ -311,22 +317,22 @@ fn change<'a>(head: &Head, bytes: &'a [u8]) -> Option<Change<'a>> {
     }
 }
 
-/// An entry whose head and key are what was written.
+/// An entry whose header and key match their checksum.
 pub(crate) struct Entry<'a> {
     pub(crate) head: Head,
     pub(crate) place: Place,
-    /// All of it, or all up to the value.
+    /// The bytes of the entry. They end after the key unless the value was read.
     pub(crate) bytes: &'a [u8],
 }
 
-/// What comes next in a segment.
+/// The result of reading the next entry of a segment.
 pub(crate) enum Step<'a> {
     Entry(Entry<'a>),
-    /// The file ends here, or what follows was never written whole.
+    /// The file ends here, or the next entry is incomplete or corrupt.
     Nothing,
 }
 
-/// Reads a segment from front to back.
+/// Reads the entries of a segment sequentially, through a buffer.
 pub(crate) struct Reader<'a> {
     files: &'a dyn Files,
     name: String,
@@ -338,7 +344,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The next entry; with its value, if that is asked for.
+    /// Reads the next entry. Its value is included if `with_value` is set or the entry is a range delete.
     pub(crate) fn next(&mut self, with_value: bool) -> Result<Step<'_>, Failure> {
         let at = self.at;
         let head = match self.bytes(at, HEAD_BYTES as u64)?.and_then(|bytes| bytes.first_chunk()).and_then(Head::read) {
@@ -357,7 +363,7 @@ impl Reader<'_> {
         Ok(bytes.map_or(Step::Nothing, |bytes| Step::Entry(Entry { head, place, bytes })))
     }
 
-    /// So many bytes of the file; none if it ends before.
+    /// Returns `count` bytes at offset `at`, or `None` if the file is too short.
     fn bytes(&mut self, at: u64, count: u64) -> Result<Option<&[u8]>, Failure> {
         let end = at.saturating_add(count);
         if end > self.length {

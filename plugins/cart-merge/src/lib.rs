@@ -1,15 +1,15 @@
-//! The shopping cart of the Dynamo paper: siblings stay stored, a reader gets all of them merged, and the reader's next
-//! write replaces them.
+//! A resolver that merges shopping carts on read, as in the Dynamo paper. Replicas store all siblings, a read returns
+//! their merge, and the reader's next write replaces them.
 //!
-//! A cart is text with a line for each item, `quantity item`, such as `2 milk`. The merged cart has each item of every
-//! version once, with its largest quantity, in the order of the items. No added item is ever lost; a removed one can
-//! come back when the removal met a concurrent change, as in the paper. Values that are no carts are not merged.
+//! A cart is text with one `quantity item` line per item, such as `2 milk`. The merged cart lists each item once with
+//! its largest quantity, sorted by item. An added item is never lost. As in the paper, a removed item can reappear if
+//! the removal was concurrent with another change. If any value is not a cart, all siblings are kept.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::values::{Moment, Outcome, Siblings, ValueResolver};
 use std::collections::BTreeMap;
 
-/// See the [crate].
+/// The `cart-merge` resolver, which returns the union of concurrent shopping carts.
 #[derive(Debug)]
 pub struct CartMerge;
 
@@ -40,7 +40,7 @@ impl ValueResolver for CartMerge {
     }
 }
 
-/// Adds a cart to another one; `None` when it is none.
+/// Parses `value` and merges its items into `cart`. Returns `None` if `value` is not a valid cart.
 fn add<'a>(cart: &mut BTreeMap<&'a str, u64>, value: &'a [u8]) -> Option<()> {
     for line in core::str::from_utf8(value).ok()?.lines().filter(|line| !line.trim().is_empty()) {
         let (quantity, item) = line.trim().split_once(' ')?;
@@ -66,13 +66,13 @@ mod tests {
     }
 
     #[test]
-    fn every_item_is_there_once_with_its_largest_quantity() {
+    fn the_merged_cart_has_each_item_once_with_its_largest_quantity() {
         let cart = merged(&["2 milk\n1 bread", "3 milk\n1 red wine\n", ""]);
         assert_eq!(cart, Outcome::Merged(b"1 bread\n3 milk\n1 red wine\n".to_vec()));
     }
 
     #[test]
-    fn what_is_no_cart_is_not_merged() {
+    fn all_siblings_are_kept_if_a_value_is_not_a_cart() {
         for value in ["milk", "two milk", "-1 milk"] {
             assert_eq!(merged(&["1 milk", value]), Outcome::KeepAll, "{value}");
         }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_value_resolver::<CartMerge>();
     }
 }

@@ -1,32 +1,33 @@
-//! Values are compressed with LZ4 on their way to the engine.
+//! A value adapter that compresses values with LZ4 before the engine stores them.
 //!
-//! The first byte says how the rest lies there: as it is, or as one LZ4 block behind the length of the value. Small
-//! values, and those that LZ4 makes hardly smaller, are left as they are.
+//! The first stored byte selects the encoding: the raw value, or the value's length followed by one LZ4 block. Small
+//! and poorly compressible values are stored raw.
 //!
-//! An engine compresses blocks of neighbours by itself, and better. This is for values that another adapter encrypts,
-//! of which no engine could make less, and for engines that compress nothing.
+//! An engine's own block compression achieves better ratios. Use this adapter with engines that do not compress, or
+//! before an encrypting adapter, whose output is incompressible.
 
 use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 use mks_guest_sdk::adapter::{Config, OptionDoc, Refusal};
 use mks_guest_sdk::value_adapter::{Row, Secrets, Started, Unreadable, ValueAdapter};
 
-/// First byte: the value follows.
+/// Tag byte: the raw value follows.
 const PLAIN: u8 = 0;
-/// First byte: the value's length, four bytes, the least first, and one LZ4 block.
+/// Tag byte: the value's length follows as a little-endian `u32`, then one LZ4 block.
 const LZ4: u8 = 1;
-/// Bytes before an LZ4 block.
+/// The size of the tag and length that precede an LZ4 block.
 const HEAD_BYTES: usize = 5;
-/// Longest value, by the contract. A longer one that is said to lie in a block is a lie of the disk.
+/// The contract's limit on the size of a row. A larger stored length indicates corruption.
 const VALUE_BYTES_MAX: usize = 1 << 20;
-/// A compressed value must be smaller by this share of it, one in so many, to be worth reading again.
+/// Compression must save at least 1/`SAVING_DIVISOR` of a value's size to justify the cost of decompression.
 const WORTH: usize = 16;
+/// The default of the `from` option: values shorter than this many bytes are stored raw.
 const FROM_DEFAULT: u32 = 128;
 
-/// See the [crate].
+/// The `compress` value adapter, which compresses each value with LZ4.
 #[derive(Debug)]
 pub struct Compress;
 
-/// The hash table of the compressor, which is as large as many values.
+/// The compressor's hash table. The rows of a call share it, because it is as large as many values.
 #[derive(Default)]
 pub struct Table(Option<CompressTable>);
 
@@ -82,7 +83,7 @@ impl ValueAdapter for Compress {
     }
 }
 
-/// Appends the value as an LZ4 block; false, and nothing appended, where it is hardly smaller.
+/// Appends the value as an LZ4 block. Returns false and appends nothing if compression saves too little.
 fn pack_lz4(value: &[u8], table: &mut Table, out: &mut Vec<u8>) -> bool {
     let start = out.len();
     out.push(LZ4);
@@ -115,7 +116,7 @@ mod tests {
         Opened::start(&[("from", from)], &[]).expect("good options")
     }
 
-    /// Bytes that compress to about a share of them: runs of one byte between bytes of all kinds.
+    /// Generates partly compressible values: runs of one byte mixed with random bytes.
     fn value() -> impl Strategy<Value = Vec<u8>> {
         let run = (any::<u8>(), 1..200_usize).prop_map(|(byte, times)| vec![byte; times]);
         let piece = prop_oneof![run, proptest::collection::vec(any::<u8>(), 0..60)];
@@ -124,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_unpacked_and_hardly_ever_longer(value in value(), from in 0..2_000_u32) {
+        fn values_round_trip_and_grow_by_at_most_one_byte(value in value(), from in 0..2_000_u32) {
             let compress = opened(&from.to_string());
             let packed = compress.pack(b"", &value, b"");
             prop_assert!(packed.len() <= value.len() + 1);
@@ -132,20 +133,20 @@ mod tests {
         }
 
         #[test]
-        fn other_options_read_the_same(value in value()) {
+        fn values_are_readable_with_different_options(value in value()) {
             for from in ["0", "1 MiB"] {
                 prop_assert_eq!(&opened("128").unpack(b"", &opened(from).pack(b"", &value, b"")), &Ok(value.clone()));
             }
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn unpack_does_not_panic_on_arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             let _ = opened("0").unpack(b"", &bytes);
             let _ = opened("0").unpack(b"", &[&[LZ4, bytes.len() as u8, 1, 0, 0], &bytes[..]].concat());
         }
 
         #[test]
-        fn a_block_that_was_cut_is_damaged(value in value(), cut in any::<prop::sample::Index>()) {
+        fn a_truncated_block_is_damaged(value in value(), cut in any::<prop::sample::Index>()) {
             let packed = opened("0").pack(b"", &value, b"");
             prop_assume!(packed[0] == LZ4);
             let cut = cut.index(packed.len());
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_repeats_gets_small_and_a_short_or_random_one_stays() {
+    fn repetitive_values_are_compressed_and_short_or_random_values_are_not() {
         let compress = opened("128");
         assert!(compress.pack(b"", &[7; 10_000], b"").len() < 100);
         assert_eq!(compress.pack(b"", &[7; 127], b"")[0], PLAIN);
@@ -170,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_no_value_has_takes_no_memory() {
+    fn an_oversized_length_is_rejected_without_allocating() {
         let packed = [&[LZ4][..], &u32::MAX.to_le_bytes(), &[0; 40]].concat();
         assert_eq!(opened("0").unpack(b"", &packed), Err(Unreadable::Damaged));
     }
 
     #[test]
-    fn the_form_does_not_depend_on_the_options() {
+    fn the_format_name_does_not_depend_on_the_options() {
         assert_eq!(opened("1").started().form, opened("9 KiB").started().form);
         let refused = Opened::<Compress>::start(&[("from", "lots")], &[]).map(|_| ());
         assert!(matches!(refused, Err(Refusal::BadValue(bad)) if bad.name == "from"));

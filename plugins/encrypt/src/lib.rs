@@ -1,17 +1,18 @@
-//! Values are encrypted with XChaCha20-Poly1305 on their way to the engine.
+//! A value adapter that encrypts values with XChaCha20-Poly1305 before the engine stores them.
 //!
-//! The secret `key`, 32 bytes, comes from a file that the node's config names; the node keeps neither it nor what is
-//! made of it on a disk. A value's table and key are authenticated with it, so that no disk passes one value off as
-//! another's.
-//! Not hidden are keys, how long a value is, and which values were written with the same secret.
+//! The 32-byte secret `key` comes from a file listed in the node's config. The node writes neither the secret nor the
+//! derived encryption key to disk. Each value's table and key are authenticated as associated data, so a value that is
+//! moved to another key fails to decrypt.
+//!
+//! The adapter does not hide keys, value lengths, or which values were encrypted with the same secret.
 //!
 //! ```text
-//! format  key id   nonce     the value, encrypted   tag
-//! 1       8 bytes  24 bytes  as long as it is       16 bytes
+//! format  key id   nonce     ciphertext        tag
+//! 1       8 bytes  24 bytes  length of value   16 bytes
 //! ```
 //!
-//! The nonce is random, from the node: with 24 bytes it never comes twice. The key id is a hash of the secret: where it
-//! differs, the value is foreign and not tried.
+//! The node supplies a random nonce, and at 24 bytes a collision is negligible. The key id is a hash of the secret. A
+//! value with a different key id is reported as foreign, without an attempt to decrypt it.
 
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
@@ -23,18 +24,19 @@ const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 8;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
-/// First byte of what is packed.
+/// The format version, stored as the first byte of each value.
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 1 + ID_BYTES + NONCE_BYTES;
-/// What the key and its id are derived with, so that neither is good for anything else that the same file may open.
+/// BLAKE3 key derivation contexts. They separate the encryption key and its id from any other use of the same secret
+/// file.
 const KEY_CONTEXT: &str = "my-key-store 2026 storage adapter encrypt: key";
 const ID_CONTEXT: &str = "my-key-store 2026 storage adapter encrypt: key id";
 
-/// See the [crate].
+/// The `encrypt` value adapter, which encrypts and authenticates each value with XChaCha20-Poly1305.
 #[derive(Debug)]
 pub struct Encrypt;
 
-/// The settings: key, then key id.
+/// The decoded settings that `start` returns: the encryption key, followed by the key id.
 struct Settings<'a> {
     key: &'a [u8; KEY_BYTES],
     id: &'a [u8; ID_BYTES],
@@ -42,8 +44,8 @@ struct Settings<'a> {
 
 impl<'a> Settings<'a> {
     fn read(settings: &'a [u8]) -> Self {
-        let (key, id) = settings.split_first_chunk().expect("what `start` made");
-        Self { key, id: id.try_into().expect("what `start` made") }
+        let (key, id) = settings.split_first_chunk().expect("`start` wrote a key");
+        Self { key, id: id.try_into().expect("`start` wrote a key id") }
     }
 
     fn cipher(&self) -> XChaCha20Poly1305 {
@@ -77,7 +79,7 @@ impl ValueAdapter for Encrypt {
 
     fn pack(settings: &[u8], row: Row<'_>, (): &mut (), out: &mut Vec<u8>) {
         let settings = Settings::read(settings);
-        let nonce: [u8; NONCE_BYTES] = row.random.try_into().expect("as many as `start` asked for");
+        let nonce: [u8; NONCE_BYTES] = row.random.try_into().expect("`start` requested NONCE_BYTES random bytes");
         out.push(FORMAT);
         out.extend_from_slice(settings.id);
         out.extend_from_slice(&nonce);
@@ -85,7 +87,7 @@ impl ValueAdapter for Encrypt {
         out.extend_from_slice(row.value);
         let buffer = (&mut out[start..]).into();
         let tag = settings.cipher().encrypt_inout_detached(&XNonce::from(nonce), row.name, buffer);
-        out.extend_from_slice(&tag.expect("a value is never as long as the cipher's stream"));
+        out.extend_from_slice(&tag.expect("a value is far below the cipher's length limit"));
     }
 
     fn unpack(settings: &[u8], row: Row<'_>, (): &mut (), out: &mut Vec<u8>) -> Result<(), Unreadable> {
@@ -133,14 +135,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_packed_is_unpacked(name in bytes(40), value in bytes(3_000), nonce in any::<[u8; NONCE_BYTES]>()) {
+        fn values_round_trip(name in bytes(40), value in bytes(3_000), nonce in any::<[u8; NONCE_BYTES]>()) {
             let packed = opened(1).pack(&name, &value, &nonce);
             prop_assert_eq!(packed.len(), value.len() + HEAD_BYTES + TAG_BYTES);
             prop_assert_eq!(opened(1).unpack(&name, &packed), Ok(value));
         }
 
         #[test]
-        fn a_bit_that_turned_anywhere_is_noticed(value in bytes(300), at in any::<Index>(), bit in 0..8_u8) {
+        fn any_flipped_bit_is_detected(value in bytes(300), at in any::<Index>(), bit in 0..8_u8) {
             let mut packed = opened(1).pack(b"name", &value, &NONCE);
             let at = at.index(packed.len());
             packed[at] ^= 1_u8 << bit;
@@ -157,14 +159,14 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(value in bytes(200)) {
+        fn arbitrary_bytes_are_rejected_without_a_panic(value in bytes(200)) {
             let unreadable = opened(1).unpack(b"name", &value);
             prop_assert!(unreadable.is_err());
         }
     }
 
     #[test]
-    fn another_key_is_told_from_damage_and_shows_in_the_form() {
+    fn a_different_key_is_reported_as_foreign_and_changes_the_format_name() {
         let packed = opened(1).pack(b"name", b"value", &NONCE);
         assert_eq!(opened(2).unpack(b"name", &packed), Err(Unreadable::Foreign));
         assert_ne!(opened(1).started().form, opened(2).started().form);
@@ -172,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn neither_value_nor_secret_shows_in_what_is_kept() {
-        let value = b"a value that nobody shall read";
+    fn the_stored_bytes_reveal_neither_the_value_nor_the_secret() {
+        let value = b"a confidential value";
         let packed = opened(1).pack(b"name", value, &NONCE);
         let shows = |piece: &[u8]| packed.windows(piece.len()).any(|window| window == piece);
         assert!(!shows(&value[..8]) && !shows(&[1; 8]));
@@ -191,20 +193,20 @@ mod tests {
         assert!(refused(&[("kee", &[1; 32])]).contains("no secret `kee`"));
     }
 
-    /// What was stored once must be read for ever.
+    /// Stored values must remain readable by all later versions.
     #[test]
-    fn the_form_stays() {
+    fn the_stored_format_is_stable() {
         let packed = opened(1).pack(b"name", b"value", &NONCE);
         let hex: String = packed.iter().map(|byte| format!("{byte:02x}")).collect();
-        // The form, the key's id, the random bytes; then the value with its tag.
+        // The format byte, key id and nonce. The ciphertext and tag follow in the assertion.
         let head = "01d44d3cd0b4dede0d030303030303030303030303030303030303030303030303";
         assert_eq!(hex, head.to_owned() + "a0e0b8832661833e96971466ab06f0c2987fc802c5");
     }
 
-    /// Made by libsodium (PyNaCl 1.6.2), with keys from BLAKE3 written after its paper in Python: no crate of ours had
-    /// a hand in it. The secret's bytes are 0 to 31, those of the nonce 64 to 87.
+    /// The test vector comes from libsodium (PyNaCl 1.6.2), with keys from a Python implementation of the BLAKE3 paper.
+    /// It is independent of the crates used here. The secret is the bytes 0 to 31, and the nonce is the bytes 64 to 87.
     #[test]
-    fn another_implementation_makes_the_same() {
+    fn the_output_matches_a_libsodium_test_vector() {
         let (key_id, nonce) = ("1d2cd2854c36ca91", "404142434445464748494a4b4c4d4e4f5051525354555657");
         let encrypted = "c8fcbceb7a8a9def982ae6464581a75fb7d5fbdd003ecd445976b4914886cb800f47db1a08";
         let expected = ["01", key_id, nonce, encrypted, "9405d660eed8cae7315d0ce866a15073"].concat();

@@ -1,12 +1,13 @@
-//! First write wins: a key keeps the value that was written first, until somebody who has read it writes another.
+//! The first-write-wins resolver, for keys that clients claim, such as user names or locks. A key keeps its earliest
+//! value until a client that has read that value overwrites it.
 //!
-//! "First" is the order of stamps from below: hybrid clock, then a value before a delete, then the lower node, then the
-//! lower hash of the value. For names that are claimed, such as user names or locks.
+//! The version with the lowest timestamp wins. On a tie, a value beats a tombstone, then the lower node id wins, then
+//! the lower value hash.
 
 use core::cmp::Reverse;
 use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
 
-/// See the [crate].
+/// The `first-write-wins` resolver, which keeps the version with the earliest timestamp.
 #[derive(Debug)]
 pub struct FirstWriteWins;
 
@@ -38,24 +39,24 @@ mod tests {
     }
 
     #[test]
-    fn the_earlier_clock_wins_over_everything_else() {
+    fn the_earlier_timestamp_wins_over_everything_else() {
         beats(BASE, Sibling { written: 101, node: 1, digest: 0, ..BASE });
         beats(Sibling { written: 99, tombstone: true, node: 9, ..BASE }, BASE);
     }
 
     #[test]
-    fn at_equal_clocks_a_value_wins_over_a_delete() {
+    fn at_equal_timestamps_a_value_wins_over_a_delete() {
         beats(Sibling { node: 9, ..BASE }, Sibling { tombstone: true, node: 1, ..BASE });
     }
 
     #[test]
-    fn then_the_lower_node_wins_and_then_the_lower_hash() {
+    fn remaining_ties_go_to_the_lower_node_and_then_the_lower_hash() {
         beats(Sibling { node: 4, digest: 99, ..BASE }, BASE);
         beats(Sibling { digest: 49, ..BASE }, BASE);
     }
 
     #[test]
-    fn of_equal_stamps_the_lower_dot_wins() {
+    fn the_lower_dot_wins_if_all_else_is_equal() {
         beats(Sibling { counter: 7, ..BASE }, Sibling { incarnation: 2, ..BASE });
     }
 }

@@ -1,16 +1,16 @@
-//! The default adapter: plans for the engine fjall.
+//! The default storage adapter, which configures the fjall engine.
 //!
-//! Half of the memory budget caches blocks, most of the rest holds memtables.
+//! By default, the block cache gets half of the memory budget, and the memtables get most of the remainder.
 
 use mks_guest_sdk::adapter::{
     Compression, Config, OptionDoc, Plan, Refusal, Sees, StorageAdapter, TUNING_OPTIONS, Tuning,
 };
 
 const MIB: u64 = 1 << 20;
-/// With less than this the engine flushes and rereads all the time.
+/// The minimum memory budget. With less, the engine would constantly flush memtables and reread blocks.
 const BUDGET_MIN: u64 = 4 * MIB;
 
-/// See the [crate].
+/// The `fjall` storage adapter.
 #[derive(Debug)]
 pub struct FjallAdapter;
 
@@ -47,7 +47,7 @@ mod tests {
     use mks_guest_sdk::adapter::{MEMTABLES_FULL_MAX, open};
 
     #[test]
-    fn the_defaults_fit_every_budget_from_the_least() {
+    fn the_defaults_fit_every_valid_budget() {
         for budget in [BUDGET_MIN, 64 * MIB, 256 * MIB, 1 << 34, 1 << 44] {
             let plan = open::<FjallAdapter>(&[], budget).expect("a plan");
             assert_eq!(plan.engine, "fjall");
@@ -56,12 +56,12 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_below_the_least_is_refused_with_the_least() {
+    fn a_budget_that_is_too_small_is_rejected_with_the_minimum() {
         assert_eq!(open::<FjallAdapter>(&[], BUDGET_MIN - 1), Err(Refusal::BudgetTooSmall(BUDGET_MIN)));
     }
 
     #[test]
-    fn an_option_is_obeyed_and_an_unknown_one_refused_by_name() {
+    fn options_are_applied_and_an_unknown_option_is_rejected_by_name() {
         let plan =
             open::<FjallAdapter>(&[("separate_values_from", "never"), ("workers", "7")], 256 * MIB).expect("a plan");
         assert_eq!((plan.tuning.separate_values_from, plan.tuning.workers), (None, 7));
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_adapter_wants_to_see_no_operation() {
+    fn no_data_passes_through_the_adapter() {
         assert_eq!(open::<FjallAdapter>(&[], 256 * MIB).expect("a plan").sees, Sees::None);
     }
 }

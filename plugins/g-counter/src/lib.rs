@@ -1,14 +1,17 @@
-//! A counter that only grows: one total per node (and opening of its data directory), merged by the greater one.
+//! A grow-only counter (G-Counter). It keeps one total per node and incarnation, and merges totals by taking the
+//! maximum.
 //!
-//! Operations: `add` and `add N`. The empty question answers the sum. Shapiro et al., "A comprehensive study of
-//! Convergent and Commutative Replicated Data Types", 2011, specification 6.
+//! The operations are `add` and `add N`. The empty query returns the sum.
+//!
+//! See Shapiro et al., "A comprehensive study of Convergent and Commutative Replicated Data Types", 2011, specification
+//! 6.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};
 use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
 use std::collections::BTreeMap;
 
-/// What each node has added; no zeroes.
+/// The total that each actor has added. Zero totals are omitted, so that the encoding is canonical.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Totals(BTreeMap<Actor, u64>);
 
@@ -40,7 +43,7 @@ impl State for Totals {
     }
 }
 
-/// See the [crate].
+/// The `g-counter` data type: a counter that can only increase.
 #[derive(Debug)]
 pub struct GCounter;
 
@@ -85,7 +88,7 @@ mod tests {
     use mks_guest_sdk::testing::{Replica, assert_data_type};
 
     #[test]
-    fn the_sum_is_that_of_all_increments_however_often_states_are_merged() {
+    fn each_increment_counts_once_however_often_states_are_merged() {
         let (mut a, mut b) = (Replica::<GCounter>::new(1), Replica::<GCounter>::new(2));
         a.apply("add 3").expect("added");
         b.apply("add").expect("added");
@@ -99,18 +102,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_increment_is_refused_and_changes_nothing() {
+    fn invalid_operations_are_rejected_and_change_nothing() {
         let mut a = Replica::<GCounter>::new(1);
         for op in ["", "add -1", "add x", "sub 1", "add 99999999999999999999"] {
             assert!(a.apply(op).is_err(), "{op}");
         }
         assert_eq!(a.state(), None);
-        a.apply(format!("add {}", u64::MAX)).expect("the most");
+        a.apply(format!("add {}", u64::MAX)).expect("the maximum fits");
         assert!(a.apply("add 1").is_err() && a.query("what").is_err());
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_data_type::<GCounter>();
     }
 }

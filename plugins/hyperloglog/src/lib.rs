@@ -1,26 +1,30 @@
-//! About how many different elements were added, in at most 4 KiB: 4,096 registers, a standard error of 1.6 %.
+//! A HyperLogLog sketch, which estimates the number of distinct elements. Its 4,096 registers take at most 4 KiB and
+//! give a standard error of 1.6 %.
 //!
-//! Operation: `add X`; the reply says whether the estimate may have changed. The empty question answers the estimate.
-//! Flajolet et al., "HyperLogLog: the analysis of a near-optimal cardinality estimation algorithm", 2007, with 64 bits
-//! of hash in place of 32, so that large counts need no correction.
+//! The operation is `add X`, and its reply indicates whether the estimate may have changed. The empty query returns the
+//! estimate.
+//!
+//! See Flajolet et al., "HyperLogLog: the analysis of a near-optimal cardinality estimation algorithm", 2007. This
+//! implementation uses a 64-bit hash instead of 32 bits, so large counts need no correction.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};
 use mks_guest_sdk::data_type::{Change, Context, DataType, State};
 use std::collections::BTreeMap;
 
-/// Bits of the hash that choose a register.
+/// The number of hash bits that select a register.
 const INDEX_BITS: u32 = 12;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// The greatest rank: all other bits of the hash are zero.
+/// The rank of a hash whose bits after the register index are all zero.
 const RANK_MAX: u8 = (64 - INDEX_BITS + 1) as u8;
-/// With more registers than this the state lists all of them, a byte each, in place of those that are used, two or
-/// three.
+/// The maximum number of non-zero registers in the sparse encoding, which takes two or three bytes per register. The
+/// dense encoding takes one byte for every register.
 const LISTED_MAX: usize = REGISTERS / 3;
 const LISTED: u8 = 0;
 const ALL: u8 = 1;
 
-/// The registers that are not zero: the longest run of zeroes, and one, among the hashes that fell to each.
+/// The non-zero registers by index. Each register holds the highest rank (leading zeros plus one) of the hashes mapped
+/// to it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Registers(BTreeMap<u16, u8>);
 
@@ -72,7 +76,7 @@ impl State for Registers {
     }
 }
 
-/// FNV-1a, and the finalizer of MurmurHash3, after which every bit depends on every byte.
+/// FNV-1a followed by the MurmurHash3 finalizer, which makes every output bit depend on every input byte.
 fn hash(element: &[u8]) -> u64 {
     let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3);
     let mut hash = element.iter().fold(0xCBF2_9CE4_8422_2325, fold);
@@ -93,12 +97,12 @@ fn estimate(registers: &Registers) -> u64 {
     let empty = REGISTERS - registers.0.len();
     let sum = registers.0.values().map(|rank| 0.5f64.powi(i32::from(*rank))).sum::<f64>() + empty as f64;
     let raw = 0.7213 / (1.0 + 1.079 / count) * count * count / sum;
-    // Few elements are counted better by how many registers they left empty.
+    // For small counts, linear counting of the empty registers is more accurate.
     let few = raw <= 2.5 * count && empty > 0;
     if few { (count * (count / empty as f64).ln()).round() as u64 } else { raw.round() as u64 }
 }
 
-/// See the [crate].
+/// The `hyperloglog` data type, which estimates the number of distinct elements added.
 #[derive(Debug)]
 pub struct HyperLogLog;
 
@@ -108,7 +112,7 @@ impl DataType for HyperLogLog {
     type State = Registers;
 
     fn update(_: &Context, state: &Registers, op: &[u8]) -> Result<Change<Registers>, String> {
-        // Elements are any bytes, so this is no text.
+        // Elements may be arbitrary bytes, so the operation is not parsed as UTF-8.
         let element = op.strip_prefix(b"add ").filter(|element| !element.is_empty());
         let (index, rank) = register(element.ok_or("hyperloglog knows `add X`, with an X of at least one byte")?);
         let changes = state.0.get(&index).is_none_or(|held| *held < rank);
@@ -155,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn what_both_have_seen_counts_once() {
+    fn elements_added_on_both_replicas_count_once() {
         let mut both = of(0..6_000);
         both.join(of(3_000..9_000));
         assert_eq!(both, of(0..9_000));
     }
 
     #[test]
-    fn few_and_many_registers_have_one_form_each() {
+    fn the_sparse_and_dense_encodings_round_trip() {
         for count in [0, 1, 100, 2_000, 50_000] {
             let registers = of(0..count);
             let bytes = encode(&registers);
@@ -174,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_says_whether_something_changed() {
+    fn the_reply_reports_whether_a_register_changed() {
         let mut a = Replica::<HyperLogLog>::new(1);
         assert_eq!(a.apply("add x"), Ok(Some(b"true".to_vec())));
         assert_eq!(a.apply("add x"), Ok(Some(b"false".to_vec())));
@@ -183,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_data_type::<HyperLogLog>();
     }
 }

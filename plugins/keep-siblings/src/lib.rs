@@ -1,12 +1,11 @@
-//! Keeps all siblings: nothing is decided here, whoever reads the key decides.
+//! A resolver that keeps all siblings and leaves conflict resolution to the client.
 //!
-//! For values that can be merged by those who understand them, such as shopping carts (the Dynamo paper, 4.4). A reader
-//! gets all versions that were written without knowledge of one another, and a context; what it writes with that
-//! context takes the place of exactly those versions.
+//! It suits values that the application can merge, such as shopping carts (section 4.4 of the Dynamo paper). A read
+//! returns all concurrent versions and a causal context. A write with that context replaces exactly those versions.
 
 use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
 
-/// See the [crate].
+/// The `keep-siblings` resolver, which keeps every concurrent version.
 #[derive(Debug)]
 pub struct KeepSiblings;
 
@@ -27,7 +26,7 @@ mod tests {
     use mks_guest_sdk::resolver::{Sibling, Verdict, settle};
 
     #[test]
-    fn every_sibling_stays_whatever_is_known_about_it() {
+    fn all_siblings_are_kept_regardless_of_their_metadata() {
         let write = |node, written| Sibling { node, written, ..Sibling::default() };
         let delete = Sibling { tombstone: true, ..write(3, 30) };
         let conflicts: [&[Sibling]; 2] = [&[write(1, 10), write(2, 20), delete], &[write(1, 10), delete]];

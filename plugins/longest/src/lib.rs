@@ -1,11 +1,11 @@
-//! The longest value wins: for values that only ever grow, such as logs that clients append to.
+//! A resolver that keeps the longest value. It suits values that only grow, such as logs that clients append to.
 //!
-//! Of equally long values the one that was written later, then the higher node, then the higher hash. A delete has no
-//! length and loses to every value, and so does an empty value that is older than it.
+//! On equal lengths, the later timestamp wins, then a tombstone, then the higher node id, then the higher value hash. A
+//! tombstone has length 0, so it loses to every non-empty value.
 
 use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
 
-/// See the [crate].
+/// The `longest` resolver, which keeps the version with the longest value.
 #[derive(Debug)]
 pub struct Longest;
 
@@ -42,20 +42,20 @@ mod tests {
     }
 
     #[test]
-    fn of_equally_long_values_the_later_one_wins_and_then_the_higher_node() {
+    fn at_equal_lengths_the_later_timestamp_wins_and_then_the_higher_node() {
         beats(Sibling { written: 101, node: 1, ..BASE }, BASE);
         beats(Sibling { node: 6, digest: 0, ..BASE }, BASE);
     }
 
     #[test]
-    fn an_empty_value_and_a_delete_are_told_apart_by_their_clocks() {
+    fn an_empty_value_and_a_delete_are_ordered_by_timestamp() {
         let (empty, delete) = (Sibling { size: 0, ..BASE }, Sibling { size: 0, tombstone: true, ..BASE });
         beats(delete, empty);
         beats(Sibling { written: 101, ..empty }, delete);
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_resolver::<Longest>();
     }
 }

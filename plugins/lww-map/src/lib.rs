@@ -1,19 +1,22 @@
-//! A map in which each key has a clock of its own: the later write of a key wins, whatever happens to other keys.
+//! A last-write-wins map (LWW-Map). Each key has its own timestamp, so the latest write to a key wins independently of
+//! other keys.
 //!
-//! Operations: `set KEY VALUE` (a key has no spaces, the value is the rest) and `remove KEY`. The empty question
-//! answers a JSON object, `get KEY` a JSON string or `null`. What was removed is remembered as long as the map lives,
-//! in a few bytes each, so that an older write can't bring it back. States are compared by summaries: clocks without
-//! values.
+//! The operations are `set KEY VALUE` and `remove KEY`. A key has no spaces, and the value is the rest of the
+//! operation. The empty query returns a JSON object, and `get KEY` returns a JSON string or `null`.
+//!
+//! A removed key leaves a small tombstone for the lifetime of the map, so that an older write cannot restore it. A
+//! summary consists of the keys and their timestamps, without the values.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
 use mks_guest_sdk::data_type::{Change, Context, DataType, State, Summary, command};
 use std::collections::BTreeMap;
 
-/// Clock, node, incarnation, counter: unique, and later than whatever the writer had seen.
+/// The unique timestamp of a write: clock, node, incarnation and counter. It is later than every timestamp that the
+/// writing replica had seen.
 type Stamp = [u64; 4];
 
-/// Keys with their last write; `None` was removed.
+/// The latest write to each key. A value of `None` is a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Map(BTreeMap<String, (Stamp, Option<String>)>);
 
@@ -88,7 +91,7 @@ impl Summary for Map {
     }
 }
 
-/// See the [crate].
+/// The `lww-map` data type: a map of strings in which the latest write to each key wins.
 #[derive(Debug)]
 pub struct LwwMap;
 
@@ -155,7 +158,7 @@ mod tests {
     use mks_guest_sdk::testing::{Replica, assert_delta_data_type};
 
     #[test]
-    fn the_later_write_of_each_key_wins_by_itself() {
+    fn the_later_write_wins_for_each_key_independently() {
         let (mut a, mut b) = (Replica::<LwwMap>::new(1), Replica::<LwwMap>::new(2));
         a.apply("set name Ada Lovelace").expect("set");
         a.apply("set city London").expect("set");
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_removed_does_not_come_back() {
+    fn an_older_write_does_not_restore_a_removed_key() {
         let (mut a, mut b) = (Replica::<LwwMap>::new(1), Replica::<LwwMap>::new(2));
         a.apply("set k old").expect("set");
         b.merge(&a);
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_delta_data_type::<LwwMap>();
     }
 }

@@ -1,11 +1,11 @@
-//! Last write wins: the default resolver.
+//! The last-write-wins (LWW) resolver, which is the default.
 //!
-//! "Last" is the order of stamps: hybrid clock first, a delete before a value at equal clocks, then the higher node,
-//! then the higher hash of the value. A strict total order over all versions, so owners that never talk agree.
+//! The version with the highest timestamp wins. On a tie, a tombstone beats a value, then the higher node id wins, then
+//! the higher value hash. This is a strict total order, so replicas agree without coordination.
 
 use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
 
-/// See the [crate].
+/// The `lww` resolver, which keeps the version with the latest timestamp.
 #[derive(Debug)]
 pub struct LastWriteWins;
 
@@ -34,24 +34,24 @@ mod tests {
     }
 
     #[test]
-    fn the_later_clock_wins_over_everything_else() {
+    fn the_later_timestamp_wins_over_everything_else() {
         let earlier = Sibling { written: 99, tombstone: true, node: 9, digest: 99, ..BASE };
         beats(BASE, earlier);
     }
 
     #[test]
-    fn at_equal_clocks_a_delete_wins() {
+    fn at_equal_timestamps_a_delete_wins() {
         beats(Sibling { tombstone: true, node: 1, digest: 0, ..BASE }, Sibling { node: 9, digest: 99, ..BASE });
     }
 
     #[test]
-    fn then_the_higher_node_wins_and_then_the_higher_hash() {
+    fn remaining_ties_go_to_the_higher_node_and_then_the_higher_hash() {
         beats(Sibling { node: 6, digest: 0, ..BASE }, BASE);
         beats(Sibling { digest: 51, ..BASE }, BASE);
     }
 
     #[test]
-    fn of_equal_stamps_the_higher_dot_wins() {
+    fn the_higher_dot_wins_if_all_else_is_equal() {
         beats(Sibling { incarnation: 2, ..BASE }, Sibling { counter: 7, ..BASE });
     }
 }

@@ -1,13 +1,13 @@
-//! The greatest number that was ever offered: a high-water mark.
+//! A max register: a data type that keeps the greatest number ever offered, as a high-water mark.
 //!
-//! Operation: `offer N`, with a whole number from -2^63 to 2^63 - 1. The empty question answers the greatest one, and
-//! nothing before the first.
+//! The operation is `offer N`, with an integer from -2^63 to 2^63 - 1. The empty query returns the maximum, or an empty
+//! result before the first offer.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};
 use mks_guest_sdk::data_type::{Change, Context, DataType, State, command};
 
-/// The greatest number, if there was one.
+/// The greatest number offered, or `None` before the first offer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Mark(Option<i64>);
 
@@ -31,7 +31,7 @@ impl State for Mark {
     }
 }
 
-/// See the [crate].
+/// The `max` data type, which keeps the greatest number offered.
 #[derive(Debug)]
 pub struct Max;
 
@@ -70,7 +70,7 @@ mod tests {
     use mks_guest_sdk::testing::{Replica, assert_data_type};
 
     #[test]
-    fn the_greatest_offer_stays() {
+    fn the_greatest_offer_is_kept() {
         let (mut a, mut b) = (Replica::<Max>::new(1), Replica::<Max>::new(2));
         assert_eq!(a.query(""), Ok(String::new()));
         a.apply("offer -3").expect("taken");
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_operations_are_rejected() {
         let mut a = Replica::<Max>::new(1);
         for op in ["", "offer", "offer 1.5", "offer 9223372036854775808", "set 1"] {
             assert!(a.apply(op).is_err(), "{op}");
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_data_type::<Max>();
     }
 }

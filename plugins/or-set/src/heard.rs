@@ -1,14 +1,15 @@
-//! Which dots were heard of: runs of counters for each actor, exact and short.
+//! The causal context of a set: an exact record of all dots seen, compressed into runs of consecutive counters per
+//! actor.
 
 use crate::Dot;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};
 use mks_guest_sdk::data_type::Actor;
 use std::collections::BTreeMap;
 
-/// Runs of an actor by their first counter, with their last one. No two touch.
+/// Maps the first counter of each run to its last counter. Runs never overlap or touch.
 type Runs = BTreeMap<u64, u64>;
 
-/// See the [module](self).
+/// The set of all dots that a replica has seen, including the dots of removed elements.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Heard(BTreeMap<Actor, Runs>);
 
@@ -18,7 +19,7 @@ impl Heard {
         run.is_some_and(|(_, last)| counter <= last)
     }
 
-    /// The highest counter of an actor.
+    /// Returns the highest counter seen from an actor.
     pub(crate) fn last(&self, actor: Actor) -> Option<u64> {
         self.0.get(&actor).and_then(|runs| runs.values().next_back().copied())
     }
@@ -27,7 +28,8 @@ impl Heard {
         add(self.0.entry(actor).or_default(), counter, counter);
     }
 
-    /// Everything of an actor above `last` up to `counter`: it has added nothing between the two.
+    /// Marks an actor's counters after `last`, up to and including `counter`, as seen. The actor added nothing to this
+    /// set in between, so filling the gap is safe and keeps the runs few.
     pub(crate) fn add_after(&mut self, actor: Actor, last: Option<u64>, counter: u64) {
         let first = last.map_or(0, |last| last.saturating_add(1)).min(counter);
         add(self.0.entry(actor).or_default(), first, counter);
@@ -69,7 +71,7 @@ impl Heard {
     }
 }
 
-/// Adds `first..=last`, and makes one run of all that it overlaps or touches.
+/// Inserts `first..=last`, and coalesces it with all runs that it overlaps or touches.
 fn add(runs: &mut Runs, mut first: u64, mut last: u64) {
     while let Some((&start, &end)) = runs.range(..=last.saturating_add(1)).next_back() {
         if end.saturating_add(1) < first {
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_that_overlap_or_touch_become_one() {
+    fn overlapping_or_adjacent_runs_are_coalesced() {
         let mut runs = Runs::new();
         for (first, last) in
             [(5, 6), (1, 2), (9, 9), (7, 7), (3, 4), (u64::MAX, u64::MAX), (20, 30), (22, 40), (10, 10)]
@@ -101,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_added_is_heard_and_nothing_else() {
+    fn it_contains_exactly_the_added_dots() {
         let mut heard = Heard::default();
         heard.add(((1, 1), 4));
         heard.add_after((2, 1), None, 3);

@@ -1,11 +1,12 @@
-//! A set in which an add wins over a remove that did not see it.
+//! An observed-remove set (OR-Set) of strings, in which an add wins over a concurrent remove.
 //!
-//! Operations: `add X`, `remove X` and `clear`; elements are texts. The empty question answers a JSON array, `contains
-//! X` `true` or `false`, `count` a number.
+//! The operations are `add X`, `remove X` and `clear`. The empty query returns a JSON array. The query `contains X`
+//! returns `true` or `false`, and `count` returns the number of elements.
 //!
-//! Each add has a dot. A state holds the dots of what is in the set and, in runs, every dot it has heard of: a dot that
-//! was heard of and is not there was removed, so that nothing else of a removed element is kept. Bieniusa et al., "An
-//! optimized conflict-free replicated set", 2012.
+//! Each add has a unique dot. A state stores the dots of its current elements, and a compressed set of all dots that it
+//! has seen. A dot that was seen but belongs to no element was removed, so removed elements need no tombstones.
+//!
+//! See Bieniusa et al., "An optimized conflict-free replicated set", 2012.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
@@ -16,10 +17,10 @@ mod heard;
 
 use heard::Heard;
 
-/// Who added, and the number of that update.
+/// The unique id of an add: its actor and the counter of the update.
 type Dot = (Actor, u64);
 
-/// Elements by the adds that are not removed, and all adds that were heard of.
+/// The state of an OR-Set: each element with the dots of its live adds, and all dots seen.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Set {
     elements: BTreeMap<String, BTreeSet<Dot>>,
@@ -64,12 +65,12 @@ impl State for Set {
             for _ in 0..reader.number()? {
                 let dot = ((reader.number()?, reader.number()?), reader.number()?);
                 if !heard.contains(&dot) || !seen.insert(dot) {
-                    return Err(Malformed("an add that was not heard of, or that added two elements"));
+                    return Err(Malformed("a dot that was not seen, or that belongs to two elements"));
                 }
                 dots.insert(dot);
             }
             if dots.is_empty() {
-                return Err(Malformed("an element that nobody added"));
+                return Err(Malformed("an element without a dot"));
             }
             elements.insert(element, dots);
         }
@@ -77,7 +78,7 @@ impl State for Set {
     }
 }
 
-/// See the [crate].
+/// The `or-set` data type: a set of strings in which an add wins over a concurrent remove.
 #[derive(Debug)]
 pub struct OrSet;
 
@@ -93,7 +94,7 @@ impl DataType for OrSet {
         match (word, element) {
             ("add" | "remove", "") => return Err(format!("write `{word} X`: an element has at least one character")),
             ("add", element) => {
-                // The new dot stands for the element, so the older ones can go.
+                // The new dot supersedes the element's older dots, so remove them.
                 state.elements.get(element).into_iter().for_each(|dots| gone(&mut delta, dots));
                 delta.heard.add_after(context.actor(), state.heard.last(context.actor()), context.counter);
                 delta.elements.insert(element.into(), BTreeSet::from([(context.actor(), context.counter)]));
@@ -145,7 +146,7 @@ mod tests {
     use mks_guest_sdk::testing::{Replica, assert_data_type};
 
     #[test]
-    fn an_add_wins_over_a_remove_that_did_not_see_it() {
+    fn an_add_wins_over_a_concurrent_remove() {
         let (mut a, mut b) = (Replica::<OrSet>::new(1), Replica::<OrSet>::new(2));
         a.apply("add milk").expect("added");
         b.merge(&a);
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_remove_takes_away_what_it_saw_and_it_stays_away() {
+    fn a_removed_element_does_not_reappear_after_a_merge() {
         let (mut a, mut b) = (Replica::<OrSet>::new(1), Replica::<OrSet>::new(2));
         a.apply("add milk").expect("added");
         a.apply("add red wine").expect("added");
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_that_is_used_for_long_stays_small() {
+    fn the_state_stays_small_after_many_adds_and_removes() {
         let mut a = Replica::<OrSet>::new(1);
         for round in 0..2_000 {
             a.apply(format!("add {round}")).expect("added");
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_that_name_nothing_are_refused() {
+    fn invalid_operations_are_rejected() {
         let mut a = Replica::<OrSet>::new(1);
         for op in ["", "add", "remove", "remove ", "toggle x", "clear all"] {
             assert!(a.apply(op).is_err(), "{op}");
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_data_type::<OrSet>();
     }
 }

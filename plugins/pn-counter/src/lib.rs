@@ -1,14 +1,18 @@
-//! A counter that goes up and down: two totals per node, each merged by the greater one.
+//! A counter that supports increments and decrements (PN-Counter). It keeps two totals per node and incarnation, and
+//! merges each by taking the maximum.
 //!
-//! Operations: `add`, `add N`, `sub` and `sub N`. The empty question answers what was added less what was taken away.
-//! Shapiro et al., "A comprehensive study of Convergent and Commutative Replicated Data Types", 2011, specification 7.
+//! The operations are `add`, `add N`, `sub` and `sub N`. The empty query returns the increments minus the decrements.
+//!
+//! See Shapiro et al., "A comprehensive study of Convergent and Commutative Replicated Data Types", 2011, specification
+//! 7.
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer};
 use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
 use std::collections::BTreeMap;
 
-/// What each node has added and taken away; never nothing of both.
+/// The totals that each actor has added and subtracted. Actors with two zero totals are omitted, so that the encoding
+/// is canonical.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Totals(BTreeMap<Actor, (u64, u64)>);
 
@@ -40,7 +44,7 @@ impl State for Totals {
     }
 }
 
-/// See the [crate].
+/// The `pn-counter` data type: a counter that can increase and decrease.
 #[derive(Debug)]
 pub struct PnCounter;
 
@@ -92,7 +96,7 @@ mod tests {
     use mks_guest_sdk::testing::{Replica, assert_data_type};
 
     #[test]
-    fn it_counts_up_and_down_on_both_sides() {
+    fn increments_and_decrements_of_two_replicas_are_merged() {
         let (mut a, mut b) = (Replica::<PnCounter>::new(1), Replica::<PnCounter>::new(2));
         a.apply("add 3").expect("added");
         b.apply("sub 5").expect("taken");
@@ -111,13 +115,13 @@ mod tests {
         for op in ["", "mul 2", "add -1", "sub x"] {
             assert!(a.apply(op).is_err(), "{op}");
         }
-        a.apply(format!("sub {}", u64::MAX)).expect("the most");
+        a.apply(format!("sub {}", u64::MAX)).expect("the maximum fits");
         assert!(a.apply("sub").is_err());
         assert_eq!(a.query(""), Ok(format!("-{}", u64::MAX)));
     }
 
     #[test]
-    fn it_keeps_the_laws() {
+    fn it_satisfies_the_laws() {
         assert_data_type::<PnCounter>();
     }
 }

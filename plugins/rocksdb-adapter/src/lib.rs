@@ -1,19 +1,21 @@
-//! Plans for the engine RocksDB.
+//! A storage adapter that configures the RocksDB engine.
 //!
-//! Half of the memory budget caches blocks, filters and indexes included; most of the rest holds memtables.
+//! By default, the block cache gets half of the memory budget, which includes filters and indexes. The memtables get
+//! most of the remainder.
 //!
-//! Large values may go to blob files. That is for those who seldom write over them: RocksDB tidies up by writing the
-//! oldest quarter of all blob files anew, again and again, whatever is dead in them, and needs as much free space.
+//! Large values can optionally be stored in blob files, which suits values that are rarely overwritten. RocksDB's
+//! garbage collection repeatedly rewrites the oldest quarter of the blob files, however little of them is dead. It
+//! needs an equal amount of free disk space.
 
 use mks_guest_sdk::adapter::{
     Compression, Config, OptionDoc, Plan, Refusal, Sees, StorageAdapter, TUNING_OPTIONS, Tuning,
 };
 
 const MIB: u64 = 1 << 20;
-/// With less than this the engine flushes and rereads all the time.
+/// The minimum memory budget. With less, the engine would constantly flush memtables and reread blocks.
 const BUDGET_MIN: u64 = 4 * MIB;
 
-/// See the [crate].
+/// The `rocksdb` storage adapter.
 #[derive(Debug)]
 pub struct RocksdbAdapter;
 
@@ -46,7 +48,7 @@ mod tests {
     use mks_guest_sdk::adapter::{MEMTABLES_FULL_MAX, open};
 
     #[test]
-    fn the_defaults_fit_every_budget_from_the_least() {
+    fn the_defaults_fit_every_valid_budget() {
         for budget in [BUDGET_MIN, 64 * MIB, 256 * MIB, 1 << 34, 1 << 44] {
             let plan = open::<RocksdbAdapter>(&[], budget).expect("a plan");
             assert_eq!(plan.engine, "rocksdb");
@@ -55,12 +57,12 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_below_the_least_is_refused_with_the_least() {
+    fn a_budget_that_is_too_small_is_rejected_with_the_minimum() {
         assert_eq!(open::<RocksdbAdapter>(&[], BUDGET_MIN - 1), Err(Refusal::BudgetTooSmall(BUDGET_MIN)));
     }
 
     #[test]
-    fn an_option_is_obeyed_and_an_unknown_one_refused_by_name() {
+    fn options_are_applied_and_an_unknown_option_is_rejected_by_name() {
         let plan =
             open::<RocksdbAdapter>(&[("separate_values_from", "64 KiB"), ("workers", "7")], 256 * MIB).expect("a plan");
         assert_eq!((plan.tuning.separate_values_from, plan.tuning.workers), (Some(64 << 10), 7));
@@ -68,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_adapter_wants_to_see_no_operation() {
+    fn no_data_passes_through_the_adapter() {
         assert_eq!(open::<RocksdbAdapter>(&[], 256 * MIB).expect("a plan").sees, Sees::None);
     }
 }
