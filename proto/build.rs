@@ -1,9 +1,9 @@
-//! Turns the contracts in `mks/v1` into Rust, without needing `protoc` on the machine.
+//! Generates Rust code from the `.proto` files in `mks/v1`. Does not need `protoc`.
 
 use prost::Message;
 use std::path::PathBuf;
 
-/// Contracts that reflection shows to clients. `peer.proto` is internal.
+/// The files that server reflection exposes to clients. `peer.proto` is internal.
 const PUBLIC: [&str; 3] = ["mks/v1/kv.proto", "mks/v1/admin.proto", "mks/v1/access.proto"];
 const PRIVATE: &str = "mks/v1/peer.proto";
 
@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("public.bin"), protox::compile(PUBLIC, ["."])?.encode_to_vec())?;
 
-    // Keys and values are shared with the buffer that the socket filled, never copied.
+    // `Bytes` fields let keys and values share the receive buffer, without a copy.
     let services = tonic_prost_build::configure().bytes(".").codec_path("crate::codec::BoundedCodec");
     services.compile_fds(protox::compile(PUBLIC.into_iter().chain([PRIVATE]), ["."])?)?;
     println!("cargo::rerun-if-changed=mks");

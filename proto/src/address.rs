@@ -1,21 +1,19 @@
-//! Addresses of nodes as people type them. Clear ones are accepted. For the others, the error says what to write.
+//! Parses node addresses that users type. An ambiguous or invalid address gets an error that suggests a correction.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The port for clients of a node whose configuration names no other one.
+/// The default client port of a node.
 pub const CLIENT_PORT: u16 = 7400;
 
-/// A host, and a port where one was given.
+/// A host with an optional port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The part before the port.
     pub host: Host,
-    /// The port, if the text has one.
     pub port: Option<u16>,
 }
 
-/// Where a node is: an IP address or a host name.
+/// An IP address or a host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
     /// An IP address. IPv6 is shown in brackets.
@@ -35,19 +33,19 @@ impl fmt::Display for Host {
     }
 }
 
-/// The `host:port` of a node's port for clients. The text may also be a URL, or lack the port, which is then 7400.
+/// Normalizes a node's client address to `host:port`. Also accepts a URL. The port defaults to 7400.
 ///
 /// # Errors
-/// The reason why `text` is no such address.
+/// Returns a human-readable message if `text` is not a valid address.
 pub fn client_address(text: &str) -> Result<String, String> {
     let Address { host, port } = parse(text)?;
     Ok(format!("{host}:{}", port.unwrap_or(CLIENT_PORT)))
 }
 
-/// Reads the address of a node. A URL is read as the address in it.
+/// Parses a node address, or extracts the address from a URL.
 ///
 /// # Errors
-/// The reason why `text` is no address, and what to write instead.
+/// Returns a message that explains why `text` is invalid, and what to write instead.
 pub fn parse(text: &str) -> Result<Address, String> {
     let text = text.trim();
     let rest = match text.split_once("://") {
@@ -80,7 +78,8 @@ pub fn parse(text: &str) -> Result<Address, String> {
     }
 }
 
-/// An IPv6 address without brackets. Its last group may be a port: both are read where only one of them makes sense.
+/// Parses an IPv6 address without brackets. The last group may be a port. Fails if the text is valid both with and
+/// without a port.
 fn bare_ipv6(text: &str) -> Result<Address, String> {
     let whole = text.parse::<Ipv6Addr>().ok();
     let before =
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_address_is_accepted_as_people_type_it() {
+    fn a_client_address_is_accepted_in_all_common_forms() {
         for (text, address) in [
             ("127.0.0.1:7400", "127.0.0.1:7400"),
             (" node-1:17400 ", "node-1:17400"),
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_is_not_clear_is_refused_with_the_reason() {
+    fn an_ambiguous_or_invalid_address_is_rejected_with_the_reason() {
         for (text, reason) in [
             ("", "host is missing"),
             (":7400", "host is missing; this machine is localhost"),

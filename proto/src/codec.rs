@@ -1,7 +1,7 @@
-//! Messages as bytes, with one bound more than the library has.
+//! A protobuf codec for tonic that limits the number of items in a message.
 //!
-//! An item of a batch takes two bytes on the wire if nothing is in it, and a hundred times as much in memory. So items
-//! are counted before any of them is made.
+//! An empty batch item takes two bytes on the wire, but a hundred times that in memory. The decoder therefore counts
+//! the items before it allocates any.
 
 use crate::status_of;
 use crate::v1::{BatchRequest, ErrorDetail, SessionRequest};
@@ -13,15 +13,15 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic::{Code, Status};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// Operations of one frame of a session, and items of all batches in a message, at most.
+/// The maximum number of session operations and batch items in one message, counted together.
 pub const ITEMS_MAX: usize = 65_536;
 
-/// Fields that lead to the items, from the outside in: `SessionRequest.operations`, `SessionOperation.batch` and
+/// The path of field numbers to the items, outermost first: `SessionRequest.operations`, `SessionOperation.batch` and
 /// `BatchRequest.items`.
 const SESSION_ITEMS: [usize; 3] = [1, 5, 1];
 const BATCH_ITEMS: [usize; 1] = [1];
 
-/// What the generated services and clients use.
+/// The codec of the generated services and clients.
 #[derive(Debug)]
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -50,7 +50,7 @@ where
     }
 }
 
-/// Refuses messages of too many items, and leaves the others to the library.
+/// Rejects messages with more than [`ITEMS_MAX`] items, and decodes all others with prost.
 #[derive(Debug)]
 pub struct BoundedDecoder<U>(ProstDecoder<U>);
 
@@ -82,18 +82,18 @@ fn items_of<U: 'static>() -> &'static [usize] {
     }
 }
 
-/// Messages in the fields on the path. What can't be read ends the count: the library refuses it for what it is.
+/// Counts the nested messages along a path of field numbers. Stops at malformed input, which prost rejects later.
 fn count(mut message: &[u8], path: &[usize]) -> usize {
     let Some((wanted, inner)) = path.split_first() else { return 0 };
     let mut items = 0_usize;
     while let Ok(key) = decode_length_delimiter(&mut message) {
-        // The wire types of the protobuf encoding: a number, eight bytes, a length and so many bytes, four bytes.
+        // The protobuf wire types: varint, 64-bit, length-delimited and 32-bit.
         let length = match key & 7 {
             0 => decode_length_delimiter(&mut message).map(|_| 0),
             1 => Ok(8),
             2 => decode_length_delimiter(&mut message),
             5 => Ok(4),
-            // A group, which no contract of ours has, and anything may follow.
+            // A group or an invalid wire type. No `.proto` file uses groups, and items could hide behind one.
             _ => return usize::MAX,
         };
         let Some(field) = length.ok().and_then(|length| message.get(..length)) else { break };
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn items_are_counted_wherever_they_are() {
+    fn items_are_counted_at_every_nesting_level() {
         assert_eq!(count(&batch(3).encode_to_vec(), items_of::<BatchRequest>()), 3);
         let operation = |operation| SessionOperation { id: 7, operation: Some(operation) };
         let gets = (0..4).map(|_| operation(Operation::Get(GetRequest::default())));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_ends_the_count() {
+    fn malformed_input_ends_the_count() {
         for message in [&[0x0a, 0xff][..], &[0x0a], &[0x08], &[0x09, 1], &[0xff; 11]] {
             assert_eq!(count(message, &BATCH_ITEMS), 0, "{message:?}");
         }

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
-/// A text that no node gave as a context.
+/// The text is not valid base64url, so it is not a causal context.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NotText;
 
@@ -16,16 +16,16 @@ impl std::fmt::Display for NotText {
 
 impl std::error::Error for NotText {}
 
-/// Writes a context as text.
+/// Encodes a causal context as base64url.
 #[must_use]
 pub fn to_text(context: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(context)
 }
 
-/// Reads a context from its text.
+/// Decodes a causal context from base64url.
 ///
 /// # Errors
-/// When the text is no base64url.
+/// Fails if the text is not valid base64url.
 pub fn from_text(text: &[u8]) -> Result<Bytes, NotText> {
     URL_SAFE_NO_PAD.decode(text).map(Bytes::from).map_err(|_| NotText)
 }
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_survives_its_text() {
+    fn a_context_round_trips_through_its_text_form() {
         assert_eq!(from_text(to_text(b"\x01\xff?").as_bytes()), Ok(Bytes::from_static(b"\x01\xff?")));
         assert_eq!(from_text(b"a context?"), Err(NotText));
     }

@@ -1,8 +1,8 @@
-//! The contracts that cross a process wall: client to node (`kv`, `admin`, `access`) and node to node (`peer`).
+//! The gRPC protocols: client to node (`kv`, `admin`, `access`) and node to node (`peer`).
 //!
-//! The `.proto` files are the source of truth and generate clients in any language; this crate is what they are in
-//! Rust, plus what protobuf can't express: where the details of an error travel, how many items a message has, and how
-//! people write an address, a time and a causal context.
+//! The `.proto` files are the source of truth, and generate clients in any language. This crate has the generated Rust
+//! code. It adds what protobuf can't express: the transport of error details, a limit on the items in a message, and
+//! the text forms of addresses, times and causal contexts.
 
 /// Package `mks.v1`.
 pub mod v1 {
@@ -19,8 +19,8 @@ pub use codec::ITEMS_MAX;
 pub use moment::moment;
 pub use status::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX, detail_of, status_of};
 
-/// The compiled form of the contracts for clients, for server reflection.
+/// The encoded file descriptors of the public services, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
 
-/// The session token that begins a session: see `ReadOptions.session`.
+/// The value of `ReadOptions.session` that starts a new session.
 pub const NEW_SESSION: &[u8] = &[1];

@@ -1,8 +1,8 @@
-//! Points in time as people read them.
+//! Formats points in time as human-readable text.
 
 use time::UtcDateTime;
 
-/// Milliseconds since 1970 as a date and time of day in UTC: `2026-11-25 13:15:13`. It ends with the year 9999.
+/// Formats Unix milliseconds as a UTC date and time, such as `2026-11-25 13:15:13`. Saturates at the year 9999.
 #[must_use]
 pub fn moment(ms: u64) -> String {
     let moment = UtcDateTime::from_unix_timestamp((ms / 1_000).cast_signed()).unwrap_or(UtcDateTime::MAX);

@@ -1,5 +1,7 @@
-//! Where the details of an error travel: the trailer `grpc-status-details-bin`, which holds a `google.rpc.Status`,
-//! whose `Any` holds an [`ErrorDetail`]. Client libraries of every language know how to unpack the first two.
+//! Packs an [`ErrorDetail`] into a gRPC status, and unpacks it.
+//!
+//! The trailer `grpc-status-details-bin` holds a `google.rpc.Status`, which holds the detail in an `Any`. The gRPC
+//! libraries of all languages can decode that format.
 
 use crate::v1::ErrorDetail;
 use prost::Message as _;
@@ -7,19 +9,20 @@ use prost_types::Any;
 use tonic::{Code, Status};
 use tonic_types::Status as RpcStatus;
 
-/// Most bytes that a status takes in headers, details and message together. Many clients refuse headers above 8 KiB,
-/// and then show none of it.
+/// The maximum size of a status in headers, message and details together. Many clients reject headers above 8 KiB, and
+/// then report none of the status.
 pub const STATUS_BYTES_MAX: usize = 4 << 10;
 /// Longest context that fits into the details of a status.
 pub const CONTEXT_BYTES_MAX: usize = 2 << 10;
-/// Longest message for clients that do not read the details, where message and details do not fit both.
+/// The length to which the plain status message is truncated if the message and the details do not both fit.
 const MESSAGE_BYTES_MAX: usize = 256;
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
 
-/// The status that carries `detail`: its code and message for every client, all of it for those that read the details.
-/// It takes up to [`STATUS_BYTES_MAX`]: longer messages are shortened, and contexts above [`CONTEXT_BYTES_MAX`] are
-/// left out.
+/// Builds a gRPC status with the code and message of `detail`, and with the whole `detail` attached.
+///
+/// The status takes at most [`STATUS_BYTES_MAX`]. Longer messages are truncated, and a context above
+/// [`CONTEXT_BYTES_MAX`] is then omitted.
 #[must_use]
 pub fn status_of(detail: &ErrorDetail) -> Status {
     let code = i32::try_from(detail.code).unwrap_or(Code::Unknown as i32);
@@ -36,7 +39,7 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
     if rest.context.len() > CONTEXT_BYTES_MAX {
         rest.context.clear();
     }
-    // Three bytes of details are four in a header. Some of them say how long the others are.
+    // Base64 turns three bytes of details into four header bytes. Eight bytes are reserved for length prefixes.
     let room = STATUS_BYTES_MAX.saturating_sub(header_bytes(&message, &encode(&message, &rest)));
     rest.message = shortened(&detail.message, (room / 4 * 3).saturating_sub(8));
     Status::with_details(Code::from_i32(code), message.clone(), encode(&message, &rest).into())
@@ -58,8 +61,8 @@ fn shortened(text: &str, bytes_max: usize) -> String {
     [&text[..end.unwrap_or(0)], MARK].concat()
 }
 
-/// The detail that [`status_of`] put into a status; `None` when the error was not made by a node (the connection
-/// broke, a proxy answered) or the bytes are not one.
+/// Extracts the detail that [`status_of`] put into a status. Returns `None` if the detail is malformed, or if the error
+/// did not come from a node (a broken connection, a proxy).
 #[must_use]
 pub fn detail_of(status: &Status) -> Option<ErrorDetail> {
     let rpc = RpcStatus::decode(status.details()).ok()?;
@@ -73,7 +76,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_detail_survives_the_trip_through_a_status() {
+    fn a_detail_round_trips_through_a_status() {
         let detail = ErrorDetail {
             code: Code::DeadlineExceeded as u32,
             reason: "TIMEOUT".into(),
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_fits_into_the_headers_that_clients_take() {
+    fn a_status_fits_the_header_limit_of_clients() {
         let detail = |message: &str, context: usize| ErrorDetail {
             code: Code::NotFound as u32,
             reason: "NOT_FOUND".into(),
@@ -123,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_of_somebody_else_has_no_detail() {
+    fn a_status_that_no_node_created_has_no_detail() {
         assert_eq!(detail_of(&Status::unavailable("connection refused")), None);
         let garbage = Status::with_details(Code::Internal, "proxy", Bytes::from_static(b"\xff\x01garbage"));
         assert_eq!(detail_of(&garbage), None);
