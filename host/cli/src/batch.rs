@@ -1,4 +1,4 @@
-//! `batch`: many puts and deletes from JSON lines, sent as a few requests.
+//! `mks batch`: reads puts and deletes from JSON lines, and sends them in batch requests.
 
 use crate::data::WriteArgs;
 use crate::failure::{Failure, detail_json};
@@ -17,9 +17,9 @@ use std::io::{BufRead as _, BufReader, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Bytes of keys and values in one request, well under a node's default limit of 16 MiB.
+/// The maximum size of the keys and values in one request, well below a node's default limit of 16 MiB.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-/// Failed items that are told one by one; the summary counts all of them.
+/// The maximum number of failed items that are printed individually. The summary counts all failures.
 const FAILURES_SHOWN_MAX: usize = 20;
 
 const FORMAT: &str = r#"Each line is one JSON object, a put with a value or a delete without one:
@@ -51,7 +51,7 @@ pub(super) struct BatchArgs {
     write: WriteArgs,
 }
 
-/// One line as it is written.
+/// The JSON fields of one input line.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Line {
@@ -66,7 +66,7 @@ struct Line {
     context: Option<String>,
 }
 
-/// Reads one line.
+/// Parses one input line into a put or a delete.
 fn parse(text: &str, keyspace: &str) -> Result<BatchItem, String> {
     let line: Line = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let put = either(line.put, line.put_base64, "put")?;
@@ -97,13 +97,14 @@ struct Chunk {
     bytes: usize,
 }
 
-/// Reads lines until the next request is full, or the next line has not arrived. An empty chunk ends the input.
+/// Splits the input into chunks. A chunk ends when it is full or the next line has not arrived yet. An empty chunk
+/// marks the end of the input.
 struct Reader<R> {
     input: BufReader<R>,
     line: u64,
     keyspace: String,
     items_max: usize,
-    /// Did not fit into the chunk before.
+    /// The item that did not fit into the previous chunk, with its line number and size.
     held_back: Option<(u64, BatchItem, usize)>,
 }
 
@@ -154,12 +155,12 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// What came of all items so far.
+/// The counts of written and failed items so far.
 #[derive(Default)]
 struct Tally {
     written: u64,
     failed: u64,
-    /// Of those, for want of owners.
+    /// The failed items that did not reach their quorum.
     missed: u64,
     shown: Vec<(u64, ErrorDetail)>,
 }
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_neither_is_refused_with_the_reason() {
+    fn an_invalid_line_is_rejected_with_the_reason() {
         for (line, piece) in [
             ("{}", "either \"put\" or \"delete\""),
             (r#"{"put": "a"}"#, "a put needs \"value\""),
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_cut_by_count_and_by_bytes_and_lose_nothing() {
+    fn requests_are_split_by_count_and_size_without_losing_items() {
         let mut reader = reader("{\"delete\":\"a\"}\n\n{\"delete\":\"b\"}\n{\"delete\":\"c\"}", 2);
         assert_eq!(reader.next_chunk().unwrap().lines, [1, 3]);
         assert_eq!(reader.next_chunk().unwrap().lines, [4]);
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named() {
+    fn an_error_reports_the_line_number() {
         let mut reader = reader("{\"delete\":\"a\"}\nnonsense\n", 10);
         assert!(reader.next_chunk().map(drop).unwrap_err().to_string().starts_with("line 2: "));
     }

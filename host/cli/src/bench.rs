@@ -1,4 +1,4 @@
-//! `mks bench`: what the load generator borrows from the command line.
+//! `mks bench`: runs the load generator, and supplies it with terminal output and storage engines.
 
 use crate::failure::Failure;
 use crate::output::{self, Output};
@@ -25,7 +25,7 @@ pub(super) async fn bench(client: &Client, args: &BenchArgs, output: &Output) ->
     Ok(())
 }
 
-/// Opens a store of this engine in an empty directory: a native engine, or `bitcask`, which runs in a sandbox.
+/// Opens a store in an empty directory. `name` is a native engine, or `bitcask`, which runs in a sandbox.
 fn engine(name: &str, scratch: &Path) -> anyhow::Result<Arc<dyn Store>> {
     let defaults = Options { directory: scratch.join("store"), ..Options::default() };
     let options = if name == "bitcask" {

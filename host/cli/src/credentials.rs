@@ -40,7 +40,7 @@ pub(crate) struct CredentialArgs {
 }
 
 impl CredentialArgs {
-    /// A client with the first credential of: cluster key, `MKS_TOKEN`, certificate, saved login.
+    /// Builds a client with the first available credential of: cluster key, `MKS_TOKEN`, certificate, saved login.
     pub(crate) fn client(&self, addresses: &[String]) -> Result<Client, Failure> {
         let identity =
             match (self.file(self.tls_cert.as_deref(), CERT_FILE), self.file(self.tls_key.as_deref(), KEY_FILE)) {
@@ -81,7 +81,7 @@ pub(crate) fn with_token(client: &Client, token: &str) -> Result<Client, Failure
     Ok(client.clone().with_credentials(credentials.map_err(|error| Failure::Usage(error.to_string()))?))
 }
 
-/// The last login. Its token goes only to the nodes of its cluster, and only in the way in which it came.
+/// The latest login. Its token is sent only to nodes of the same cluster, and only with the TLS setting of the login.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SavedLogin {
     pub(crate) addresses: BTreeSet<String>,
@@ -102,7 +102,7 @@ impl SavedLogin {
         (is_same_cluster && saved.tls == client.credentials().has_tls()).then_some(saved.token)
     }
 
-    /// Only its owner can read the file.
+    /// Writes the login to a file that only its owner can read, and returns the path.
     pub(crate) fn save(&self) -> anyhow::Result<PathBuf> {
         let path = Self::path()?;
         let directory = path.parent().unwrap_or(&path);

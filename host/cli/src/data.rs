@@ -1,4 +1,4 @@
-//! `put`, `get`, `del`: one key each.
+//! The single-key commands `put`, `get` and `del`.
 
 use crate::failure::Failure;
 use crate::output::Output;
@@ -70,7 +70,7 @@ pub(super) struct WriteArgs {
     node_confirms: Option<u32>,
 }
 
-/// For a write of one key.
+/// The causal context option of a single-key write.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ContextArgs {
     /// In a causal keyspace: the context that `mks get` printed. The write replaces exactly the versions that this get
@@ -191,8 +191,8 @@ fn write_json(written: &WriteResponse) -> Value {
     with_written(done, written.written)
 }
 
-/// Adds the hybrid timestamp of a version, and the Unix milliseconds in its upper 48 bits. JavaScript rounds numbers of
-/// its size, so it is there as text, too.
+/// Adds a version's HLC timestamp to `json`: as a number, as Unix milliseconds (the upper 48 bits), and as text.
+/// JavaScript rounds 64-bit numbers, so it needs the text.
 pub(super) fn with_written(mut json: Value, written: u64) -> Value {
     json["written"] = written.into();
     json["written_text"] = written.to_string().into();
@@ -200,12 +200,12 @@ pub(super) fn with_written(mut json: Value, written: u64) -> Value {
     json
 }
 
-/// Null outside of causal keyspaces.
+/// The context as a JSON string, or null outside causal keyspaces.
 fn context_json(context: &Bytes) -> Value {
     if context.is_empty() { Value::Null } else { context_text::to_text(context).into() }
 }
 
-/// Beside the answer, not in it: a pipe gets the value and nothing else.
+/// Prints the context to stderr, so that a pipe receives only the value.
 fn remark_context(context: &Bytes, output: &Output) {
     if !context.is_empty() && !output.is_json() {
         output.remark(&format!("context: {}", context_text::to_text(context)));
@@ -271,12 +271,12 @@ pub(super) async fn get(client: &Client, args: &GetArgs, output: &Output) -> Res
         output.raw(b"\n")?;
         output.raw(&sibling.value)?;
     }
-    // A person's prompt starts on a line of its own; a pipe gets the bytes and nothing else.
+    // On a terminal, end the line so that the shell prompt starts on its own line. A pipe gets the exact bytes.
     let unfinished = !siblings.last().unwrap_or(&version).value.ends_with(b"\n") && std::io::stdout().is_terminal();
     if unfinished { output.raw(b"\n") } else { Ok(()) }
 }
 
-/// How siblings become one.
+/// The advice on how to resolve siblings. Empty outside causal keyspaces.
 fn settle(context: &Bytes) -> &'static str {
     if context.is_empty() {
         ""
@@ -285,7 +285,7 @@ fn settle(context: &Bytes) -> &'static str {
     }
 }
 
-/// Both forms of the value, because JSON strings are not bytes: `value` is null where it is no UTF-8.
+/// Converts a version to JSON, with the value both as base64 and as text. The text is null if it is not valid UTF-8.
 fn version_json(version: &Version) -> Value {
     let shown = json!({
         "value": std::str::from_utf8(&version.value).ok(),
@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_shows_bytes_that_are_no_text_as_base64_alone() {
+    fn json_shows_a_binary_value_only_as_base64() {
         let text = version_json(&Version { value: "grüße".into(), written: 3 << 16 | 1, expires_ms: 9 });
         assert_eq!(text["value"], "grüße");
         assert_eq!(text["written_ms"], 3);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_left_to_the_node() {
+    fn omitted_options_are_left_to_the_node() {
         let args = WriteArgs {
             w: None,
             durability: None,

@@ -1,4 +1,4 @@
-//! `doctor`: what is wrong in the whole cluster, and what to do.
+//! `mks doctor`: prints the problems of the whole cluster, and how to fix them.
 
 use crate::failure::Failure;
 use crate::output::{Output, table};

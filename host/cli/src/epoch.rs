@@ -1,4 +1,4 @@
-//! `epoch`: what changed in the configuration lately, when, and by whom.
+//! `mks epoch`: lists the latest configuration changes, with their time and author.
 
 use crate::failure::Failure;
 use crate::output::{Output, table};
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_says_when_who_and_what() {
+    fn an_event_shows_its_time_author_and_change() {
         let event = EpochEvent { epoch: 9, at_ms: 1_000, who: "ann@desk".into(), what: "n4 leaves".into(), times: 2 };
         let text = epochs_text(&EpochsResponse { epoch: 11, events: vec![event] });
         for part in ["epoch 11", "1970-01-01 00:00:01", "ann@desk", "n4 leaves (2 times)"] {

@@ -1,7 +1,7 @@
-//! `export`: the data of a keyspace as JSON lines or CSV, in a form that `import` reads back.
+//! `mks export`: writes a keyspace as JSON lines or CSV, in a form that `mks import` reads back.
 //!
-//! Several segments are read at the same time. Beside the file lies another one, `FILE.resume`, with the tokens of all
-//! segments and the length of the file at that moment: `--resume` cuts the file there and goes on.
+//! Several segments are scanned concurrently. A checkpoint in `FILE.resume` records the scan token of each segment and
+//! the matching length of the file. `--resume` truncates the file to that length and continues the scans.
 
 use crate::data::ReadArgs;
 use crate::failure::Failure;
@@ -22,10 +22,10 @@ use std::io::{BufWriter, Seek as _, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How often the tokens are saved.
+/// The interval between checkpoints.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 
-/// How the lines are written.
+/// The format of the exported file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Format {
@@ -58,15 +58,15 @@ pub(super) struct ExportArgs {
     read: ReadArgs,
 }
 
-/// What `FILE.resume` says.
+/// The content of `FILE.resume`.
 #[derive(Debug, Serialize, Deserialize)]
 struct Saved {
     keyspace: String,
     format: Format,
-    /// Length of the file when the tokens were taken.
+    /// The length of the exported file at the checkpoint.
     bytes: u64,
     keys: u64,
-    /// The token of each segment; `None`: it is done.
+    /// The scan token of each segment. `None`: the segment is complete.
     segments: Vec<Option<String>>,
 }
 
@@ -76,7 +76,7 @@ fn saved_path(file: &Path) -> PathBuf {
     name.into()
 }
 
-/// The file, and where in it and in the keyspace the export goes on.
+/// The output of an export, and its progress.
 struct Target {
     out: Box<dyn Write>,
     file: Option<File>,
@@ -131,7 +131,7 @@ impl Target {
         Ok(Self { out: Box::new(BufWriter::with_capacity(1 << 20, file)), file: Some(handle), saved })
     }
 
-    /// Notes how far the export is, once all of that is in the file.
+    /// Flushes and fsyncs the output, and then writes a checkpoint.
     fn save(&mut self, args: &ExportArgs) -> anyhow::Result<()> {
         self.out.flush()?;
         let Some(file) = &self.file else { return Ok(()) };
@@ -157,7 +157,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
         target.out.write_all(export_csv::TITLE.as_bytes()).map_err(anyhow::Error::from)?;
     }
     target.save(args)?;
-    // After a failure the last saved position counts: the file may end within a part.
+    // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
     if let Err(failure) = copy(client, args, &mut target).await {
         if target.file.is_some() && target.saved.keys == 0 {
             drop([&args.file, &saved_path(&args.file)].map(std::fs::remove_file));
@@ -182,7 +182,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     output.result(&summary, |_| format!("{} exported to {}", units::keys(target.saved.keys), args.file.display()))
 }
 
-/// Reads all segments that are left.
+/// Scans all incomplete segments, and writes their items to `target`.
 async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result<(), Failure> {
     let (count, bar) = (target.saved.segments.len() as u32, progress("partitions", Some(0)));
     let mut left = vec![None; count as usize];
@@ -207,7 +207,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
         left[segment] = Some(answer.partitions_left);
         let done = answer.next.is_empty();
         target.saved.segments[segment] = (!done).then(|| context_text::to_text(&answer.next));
-        // Segments that have not answered yet count as a whole.
+        // A segment that has not responded yet counts with all its partitions left.
         let total = u64::from(answer.partitions) * u64::from(count);
         let open: u64 = left.iter().map(|left| u64::from(left.unwrap_or(answer.partitions))).sum();
         bar.set_length(total);

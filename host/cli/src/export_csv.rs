@@ -1,6 +1,7 @@
-//! The CSV that `export` writes and `import` reads back. A spreadsheet must run none of its cells as a formula.
+//! The CSV format of `mks export` and `mks import`. Cells are escaped so that no spreadsheet runs one as a formula (CSV
+//! injection).
 //!
-//! The column `encoding` says how the key, the sort key and the value of a row are written.
+//! The column `encoding` records how the key, the sort key and the value of a row are escaped.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,10 +9,10 @@ use mks_proto::v1::{Item, Version};
 
 /// The title row.
 pub(crate) const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
-/// Spreadsheets take a cell that begins with one of these for a formula.
+/// Spreadsheets treat a cell that starts with one of these characters as a formula.
 const FORMULA_SIGNS: [char; 4] = ['=', '+', '-', '@'];
 
-/// How the cells of one row are written.
+/// How the cells of one row are escaped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Encoding {
     Plain,
@@ -22,7 +23,8 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// Other programs may have a column of that name, so unknown words mean nothing.
+    /// Parses the `encoding` cell. An unknown value means `Plain`, because other programs may have a column of that
+    /// name.
     pub(crate) fn of_cell(cell: &[u8]) -> Self {
         [Self::Apostrophe, Self::Base64].into_iter().find(|one| one.word().as_bytes() == cell).unwrap_or(Self::Plain)
     }
@@ -37,7 +39,8 @@ impl Encoding {
 
     fn needed_for(cells: [&[u8]; 3]) -> Self {
         let [Ok(key), Ok(sort), Ok(value)] = cells.map(std::str::from_utf8) else { return Self::Base64 };
-        // A spreadsheet that splits at semicolons or tabs makes further cells, and no apostrophe guards those.
+        // A spreadsheet that splits at semicolons or tabs creates more cells, which a leading apostrophe does not
+        // protect.
         let hides_formula = |text: &&str| text.split([';', '\t']).skip(1).any(is_formula);
         match [key, sort, value] {
             texts if texts.iter().any(hides_formula) => Self::Base64,
@@ -56,7 +59,7 @@ impl Encoding {
         if is_guarded { format!("'{text}") } else { text }
     }
 
-    /// The bytes that a cell stands for.
+    /// Decodes a cell to its original bytes.
     pub(crate) fn decode(self, cell: &[u8]) -> Result<Vec<u8>, String> {
         let unguarded = cell.strip_prefix(b"'").unwrap_or(cell);
         match self {
@@ -67,14 +70,14 @@ impl Encoding {
     }
 }
 
-/// Plain numbers such as `-5` are none.
+/// Whether a spreadsheet would run `text` as a formula. Plain numbers such as `-5` are not formulas.
 fn is_formula(text: &str) -> bool {
     let start = text.trim_start_matches(|character: char| character.is_whitespace() || character == '"');
     let is_number = text.ends_with(|last: char| last.is_ascii_digit()) && text.parse::<f64>().is_ok();
     start.starts_with(FORMULA_SIGNS) && !is_number
 }
 
-/// A row for each version of an item.
+/// Encodes an item as CSV, with one row for each version.
 pub(crate) fn rows(item: &Item) -> anyhow::Result<Vec<u8>> {
     let record = item.record.clone().unwrap_or_default();
     let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
     use mks_proto::v1::GetResponse;
 
-    /// Users keep these rows, so later releases must read them.
+    /// Users keep exported files, so later releases must still read these rows.
     #[test]
     fn a_row_keeps_every_byte_and_holds_no_formula() {
         for (key, value, row) in [

@@ -1,4 +1,4 @@
-//! Why a command failed: the text, the JSON and the exit code of each kind.
+//! The errors of commands, with their text, JSON form and exit code.
 
 use mks::boot::Expelled;
 use mks_client::{Attempt, Error};
@@ -9,7 +9,7 @@ use tonic::Code;
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The command line makes no sense in a way that only shows later.
+    /// The arguments are invalid in a way that clap can't detect.
     #[error("{0}")]
     Usage(String),
     /// The key is absent.
@@ -18,13 +18,13 @@ pub enum Failure {
     /// No node served the request.
     #[error("{}{}", .0, remedy(.0))]
     Request(Error),
-    /// The work goes on, and had not ended when the command's time was up.
+    /// The command timed out while the work continues in the cluster.
     #[error("{0}")]
     Unfinished(String),
     /// The cluster no longer accepts the node that was started.
     #[error(transparent)]
     Expelled(Expelled),
-    /// `mks doctor` has found problems. This is the severity of the worst one.
+    /// `mks doctor` found problems. Holds the highest severity among them.
     #[error("the cluster has problems")]
     Unhealthy(Severity),
     /// Something failed on this machine.
@@ -51,7 +51,7 @@ impl From<mks_bench::Error> for Failure {
     }
 }
 
-/// What to do on the command line.
+/// A hint to append to a client error, or an empty string.
 fn remedy(error: &Error) -> &'static str {
     match error {
         Error::Unreachable(attempts) if attempts.iter().any(Attempt::has_found_node) => "",
@@ -61,7 +61,7 @@ fn remedy(error: &Error) -> &'static str {
 }
 
 impl Failure {
-    /// A node refused the request.
+    /// The failure for a request that a node rejected.
     #[must_use]
     pub fn refused(detail: ErrorDetail) -> Self {
         Self::Request(Error::Refused(Box::new(detail)))
@@ -100,7 +100,7 @@ impl Failure {
     }
 }
 
-/// The parts of a refusal that scripts read.
+/// Converts the fields of an error that scripts need to JSON.
 pub(crate) fn detail_json(detail: &ErrorDetail) -> Value {
     let ErrorDetail { reason, message, acks, needed, owners, hints, .. } = detail;
     json!({
@@ -136,20 +136,20 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_how_many_owners_answered() {
+    fn a_rejected_request_reports_how_many_owners_answered() {
         let detail = ErrorDetail { reason: "TIMEOUT".into(), message: "1 of 2".into(), acks: 1, ..Default::default() };
         let failure = Failure::refused(detail);
         assert_eq!((failure.to_string(), &failure.json()["acks"]), ("1 of 2 [TIMEOUT]".to_owned(), &json!(1)));
     }
 
     #[test]
-    fn who_finds_no_node_learns_how_to_name_one() {
+    fn an_unreachable_cluster_suggests_the_addr_option() {
         let failure = Failure::from(Error::Unreachable(Vec::new()));
         assert!(failure.to_string().contains("--addr") && failure.json()["reason"] == "UNREACHABLE", "{failure}");
     }
 
     #[test]
-    fn a_node_that_runs_need_not_be_started() {
+    fn the_error_does_not_suggest_starting_a_node_that_is_running() {
         let attempt = |reason: &str, detail| Attempt { address: "a:1".into(), reason: reason.into(), detail };
         let dead = attempt("connection refused", None);
         for running in [attempt("it is busy", Some(Box::default())), attempt("no answer within 22000 ms", None)] {

@@ -1,15 +1,15 @@
-//! Work of a node that takes its time, followed to its end.
+//! Shows the progress of a long-running task of a node, such as a repair or a scrub.
 
 use crate::failure::Failure;
 use crate::output::progress;
 use anyhow::anyhow;
 use tonic::Streaming;
 
-/// Follows work that a node goes on telling about, with a progress bar; `left` is how much of a step is to come.
-/// Returns the last step.
+/// Reads a node's progress stream to its end, and shows a progress bar labelled `doing`. `left` extracts the remaining
+/// work from a message. Returns the last message.
 ///
 /// # Errors
-/// When the node stops telling; the work, `what`, goes on as long as the node runs.
+/// Fails if the stream ends early. The task, named `what` in the error, continues as long as the node runs.
 pub(super) async fn follow<T: Default>(
     mut steps: Streaming<T>,
     doing: &'static str,

@@ -1,4 +1,4 @@
-//! Values in JSON lines: a field has text, or the same field with the ending `_base64` has bytes.
+//! Decodes values in JSON lines. A field holds either text, or base64 if its name ends in `_base64`.
 
 use crate::units::VALUE_BYTES_MAX;
 use base64::Engine as _;
@@ -9,7 +9,7 @@ use serde::Deserialize;
 /// Longest line with one value, in bytes. JSON takes six bytes for a control character, in the value and in the keys.
 pub(crate) const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_MAX + (1 << 20));
 
-/// The value of one line, whatever else it has.
+/// Extracts the value of a JSON line, and ignores its other fields.
 pub(crate) fn value(text: &str) -> Result<Option<Bytes>, String> {
     #[derive(Deserialize)]
     struct Valued {
@@ -20,7 +20,7 @@ pub(crate) fn value(text: &str) -> Result<Option<Bytes>, String> {
     either(line.value, line.value_base64, "value")
 }
 
-/// The bytes of a field, of which a line may have one form.
+/// Returns the bytes of a field from its text form or its base64 form. Fails if both are present.
 pub(crate) fn either(text: Option<String>, base64: Option<String>, name: &str) -> Result<Option<Bytes>, String> {
     match (text, base64) {
         (Some(_), Some(_)) => Err(format!("\"{name}\" and \"{name}_base64\" can't be combined; use one of them")),

@@ -1,4 +1,4 @@
-//! `keygen`: a key file, for a new cluster or for what a node encrypts.
+//! `mks keygen`: creates a key file, for use as a cluster key or an encryption key.
 
 use crate::failure::Failure;
 use crate::output::Output;

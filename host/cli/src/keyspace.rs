@@ -50,7 +50,7 @@ pub(super) enum KeyspaceCommand {
     Drop(DropArgs),
 }
 
-/// What can be chosen at creation and changed later.
+/// The settings that `create` and `alter` share.
 #[derive(Clone, Debug, Args)]
 pub(super) struct DefinitionArgs {
     /// Owners that must answer a read (R) [default of a new keyspace: a majority]
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_definition_leaves_out_what_was_not_said() {
+    fn a_definition_omits_the_options_that_were_not_given() {
         let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, resolver: None, datatype: None };
         let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };
         assert_eq!(args.definition("a", None), expected);

@@ -69,7 +69,7 @@ fn definition(response: &KeyspaceResponse) -> KeyspaceDefinition {
     response.keyspace.clone().unwrap_or_default()
 }
 
-/// What settles the keyspace: a resolver or a data type.
+/// The name of the keyspace's resolver or data type.
 fn plugin(response: &KeyspaceResponse) -> String {
     let KeyspaceDefinition { resolver, data_type, .. } = definition(response);
     resolver.or(data_type).unwrap_or_default()
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_says_what_is_deleted_and_the_result_what_is_left() {
+    fn the_plan_and_the_result_name_the_keyspace_and_its_plugin() {
         let keyspace = KeyspaceDefinition {
             name: "trial".into(),
             n: Some(3),

@@ -1,6 +1,6 @@
-//! The command line: `mks start` runs a node, everything else talks to one over gRPC.
+//! The `mks` command line. `mks start` runs a node, and most other commands call a node over gRPC.
 //!
-//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+//! The modules are listed in dependency order: each imports only modules above it, and a test checks that.
 
 mod failure;
 mod terminal;
@@ -121,7 +121,7 @@ enum Command {
     Watch(watch::WatchArgs),
     /// Write the data of a keyspace to a file
     Export(export::ExportArgs),
-    /// Write the keys of a file: JSON, CSV, or one that was exported
+    /// Import keys from a file: JSON, CSV, or the output of `mks export`
     Import(import::ImportArgs),
     /// Put and delete many keys, from JSON lines
     Batch(batch::BatchArgs),
@@ -137,7 +137,7 @@ enum Command {
     Set(typed::SetCommand),
     /// Show whether the cluster is healthy, with warnings and the state of one node
     Status,
-    /// Check all nodes: what is wrong, and which command helps. The exit code is 0 if all is well
+    /// Check all nodes, and show each problem with a command that helps. The exit code is 0 if there are none
     Doctor,
     /// Show which nodes own which partitions
     Ring(ring::RingArgs),
@@ -175,20 +175,20 @@ enum Command {
     Config(start::ConfigCommand),
     /// Print a script for tab completion
     Completions {
-        /// The shell that reads it
+        /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
     /// Write a man page for each command
     Man {
-        /// Where to write them; it is created if it is missing
+        /// Directory for the pages; it is created if it is missing
         directory: PathBuf,
     },
-    /// A server that moves the messages of a quorum operation and stores nothing (run by `bench --limits`)
+    /// Run a baseline server that exchanges quorum messages but stores nothing (used by `bench --limits`)
     #[command(hide = true)]
     BenchFloorNode(mks_bench::FloorArgs),
 }
 
-/// Parses the command line, does what it says, and returns the exit code.
+/// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let Cli { common, command } = Cli::parse();
@@ -197,7 +197,7 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, as in `mks status | head -1`.
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        // The diagnosis on stdout says it all.
+        // `mks doctor` has already printed the problems.
         Err(failure @ Failure::Unhealthy(_)) => ExitCode::from(failure.exit_code()),
         Err(failure) => {
             output.failure(&failure);
@@ -224,7 +224,7 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
     runtime.block_on(async {
         let Some(path) = &common.session else { return ask(&client, command, output).await };
         let token = state_file::read_token(path)?.unwrap_or(NEW_SESSION.into());
-        // A file that can't be written must fail the command before it changes a key.
+        // Write the file first, so that an unwritable file fails the command before any key changes.
         state_file::write_token(path, &token)?;
         let client = client.session(Some(token));
         let done = ask(&client, command, output).await;
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn the_command_line_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_a_usage_error() {
+    fn invalid_or_conflicting_arguments_are_usage_errors() {
         for line in [
             "mks put k v --file f",
             "mks put",

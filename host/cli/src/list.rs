@@ -1,4 +1,4 @@
-//! `range` and `list`: the keys under a partition key, and those of a keyspace.
+//! `mks range` lists the keys under a partition key, and `mks list` lists the keys of a keyspace.
 
 use crate::data::ReadArgs;
 use crate::failure::Failure;
@@ -14,20 +14,20 @@ use mks_proto::v1::{Item, Key, RangeRequest, ScanRequest, Show, Version};
 use serde_json::json;
 use std::time::UNIX_EPOCH;
 
-/// Items of one request.
+/// The maximum number of items in one request.
 const PAGE_ITEMS: u32 = 1_000;
 
-/// What both commands show.
+/// The paging options that `range` and `list` share.
 #[derive(Clone, Debug, Args)]
 struct PageArgs {
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
     keyspace: String,
-    /// Most keys to show
+    /// Maximum number of keys to show
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
-    /// Continue behind an earlier page: the token that it printed
+    /// Continue after an earlier page, with the token that it printed
     #[arg(long, value_name = "TOKEN", value_parser = units::token)]
     next: Option<Bytes>,
     /// Print only how many keys there are
@@ -45,10 +45,10 @@ pub(super) struct RangeArgs {
     /// Only sort keys that begin with this text
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
-    /// The first sort key
+    /// Inclusive lower bound of the sort keys
     #[arg(long, value_name = "KEY")]
     start: Option<String>,
-    /// The first sort key that is too large
+    /// Exclusive upper bound of the sort keys
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
     /// Show the last sort key first

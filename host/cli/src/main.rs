@@ -1,4 +1,4 @@
-//! The binary `mks`: a node of my-key-store, and the command line that talks to one.
+//! The `mks` binary, which is both the my-key-store server and its command-line client.
 
 /// tonic allocates a lot per call: with the system allocator the network part costs 25 to 40 % more CPU.
 #[global_allocator]

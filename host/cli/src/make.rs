@@ -1,4 +1,4 @@
-//! From a plugin's sources to a component, as `mks plugin build` does it.
+//! Builds a WebAssembly component from a plugin's sources, for `mks plugin build`.
 
 mod c;
 mod javascript;
@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use wit_component::ComponentEncoder;
 
-/// Where a module imports what wasm-bindgen would provide.
+/// The import module name that shows that a module depends on wasm-bindgen.
 const WASM_BINDGEN: &[u8] = b"__wbindgen_placeholder__";
-/// The contract by which plugins print.
+/// The WIT interface through which plugins print debug output.
 const AUTHOR: &str = include_str!("../../../proto/plugin/author.wit");
 
-/// Makes a component of the plugin in `directory`: a library crate in Rust, JavaScript beside a package.json, or C
-/// beside its contracts. What the tools say goes to stderr.
+/// Builds the plugin in `directory`: a Rust library crate, JavaScript with a package.json, or C with its WIT files. The
+/// output of the tools goes to stderr.
 ///
 /// # Errors
-/// When tools are missing, the plugin does not compile, or what it exports is no world of ours.
+/// Fails if tools are missing, or if the plugin does not compile or exports no plugin world.
 pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
     let shown = directory.display();
     let is_there = |file: &str| directory.join(file).is_file();
@@ -43,10 +43,10 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
     }
 }
 
-/// Refuses a component in which timestamps are rounded.
+/// Checks that a component receives exact 64-bit timestamps.
 ///
 /// # Errors
-/// What to do about it.
+/// Fails if the component was built with an old jco, which rounds them.
 pub(crate) fn exact_numbers(component: &[u8]) -> Result<()> {
     if mks_sandbox::rounds_numbers(component) {
         bail!(
@@ -57,7 +57,7 @@ pub(crate) fn exact_numbers(component: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a module that asks a browser for functions, and names the dependencies that do so.
+/// Rejects a module that imports browser functions through wasm-bindgen. The error names the responsible dependencies.
 fn wants_no_browser(directory: &Path, module: &[u8]) -> Result<()> {
     if !module.windows(WASM_BINDGEN.len()).any(|bytes| bytes == WASM_BINDGEN) {
         return Ok(());
@@ -73,10 +73,10 @@ fn wants_no_browser(directory: &Path, module: &[u8]) -> Result<()> {
     )
 }
 
-/// Makes a component of a core module that carries the types of its world, as the guest SDK puts them there.
+/// Wraps a core module in a component. The module must embed the types of its world, as the SDK's export macros do.
 ///
 /// # Errors
-/// When it is no module, or exports no world.
+/// Fails if the bytes are not a module, or the module exports no world.
 pub(crate) fn encode(module: &[u8]) -> Result<Vec<u8>> {
     ComponentEncoder::default()
         .validate(true)

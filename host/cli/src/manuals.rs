@@ -1,4 +1,4 @@
-//! `completions` and `man`: both are made from the definition of the command line.
+//! `mks completions` and `mks man`: generate shell completions and man pages from the clap definition.
 
 use crate::failure::Failure;
 use crate::output::Output;

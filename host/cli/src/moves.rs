@@ -1,4 +1,4 @@
-//! `moves`: what moves from node to node, how fast, and what it waits for; and following a change to its end.
+//! `mks moves`: shows the progress of rebalancing. Also lets other commands wait until a rebalancing has completed.
 
 use crate::failure::Failure;
 use crate::output::{Output, progress, table};
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long one node may take to answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// Most partitions that the table shows. Those in progress come first.
+/// The maximum number of partitions in the table. Partitions in progress come first.
 const SHOWN_MAX: usize = 40;
 /// State of a partition that a previous owner still stores, in case the change is reverted. Nothing waits for it.
 const KEPT: &str = "kept";
@@ -46,7 +46,7 @@ pub(super) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all data has moved".to_owned());
     }
     let mut before = look(client).await?;
-    // A rate needs two looks; where nothing moves, one says it all.
+    // A rate needs two snapshots. If nothing moves, one is enough.
     if before.is_over() {
         return output.result(&before.json(None), |_| before.text(None));
     }
@@ -65,11 +65,11 @@ pub(super) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
     }
 }
 
-/// The answers of all nodes at about the same time.
+/// The `Moves` responses of all nodes at about the same time.
 #[derive(Debug)]
 struct Look {
     at: Instant,
-    /// The answer of the node with the latest epoch.
+    /// The response of the node with the latest epoch.
     latest: MovesResponse,
     /// The moves of each node.
     moves: Vec<(u64, PartitionMove)>,
@@ -77,8 +77,10 @@ struct Look {
     silent: Vec<(u64, String)>,
 }
 
+/// Queries all members that are not dead. Members that do not respond are listed in the snapshot.
+///
 /// # Errors
-/// When no node answers; those that don't while others do are part of the look.
+/// Fails if no node responds.
 async fn look(client: &Client) -> Result<Look, Failure> {
     let members = client.members().await?;
     let alive = members.iter().filter(|member| member.standing() != Standing::Dead);
@@ -117,7 +119,7 @@ impl Look {
         done && self.moves.iter().all(|(_, one)| one.state == KEPT)
     }
 
-    /// Partitions that each node keeps, though others own them.
+    /// For each node, the number of partitions that it still stores but no longer owns.
     fn kept(&self) -> BTreeMap<u64, usize> {
         let mut kept = BTreeMap::new();
         let nodes = self.moves.iter().filter(|(_, one)| one.state == KEPT).map(|(node, _)| *node);
@@ -125,14 +127,14 @@ impl Look {
         kept
     }
 
-    /// Milliseconds until the last partition is cut over, if it goes on as it did.
+    /// Estimates the milliseconds until the last partition is cut over, at the average rate so far.
     fn eta_ms(&self) -> Option<u64> {
         let change = self.latest.change.as_ref()?;
         let done = u64::from(change.left_then.checked_sub(change.left).filter(|done| *done > 0)?);
         Some(change.known_ms.saturating_mul(u64::from(change.left)) / done)
     }
 
-    /// Bytes per second of each move that was there before.
+    /// The bytes per second of each move that is also in the snapshot `before`.
     fn rates(&self, before: Option<&Self>) -> BTreeMap<(u64, u32, i32), u64> {
         let Some(before) = before else { return BTreeMap::new() };
         let key = |node: u64, one: &PartitionMove| (node, one.partition, one.way);
@@ -253,7 +255,7 @@ pub(super) struct Until {
 /// # Errors
 /// When no node answers. The changes continue.
 pub(super) async fn wait(client: &Client, until: &Until, output: &Output) -> Result<(), Failure> {
-    // The node that was asked may be the one that leaves.
+    // The node that received the request may be the one that leaves, so also use the other members' addresses.
     let others = client.members().await?.into_iter().filter(|member| !until.leaving.contains(&member.node));
     let mut addresses = client.addresses().to_vec();
     addresses.extend(others.map(|member| member.client_address));
@@ -286,7 +288,7 @@ pub(super) async fn wait(client: &Client, until: &Until, output: &Output) -> Res
 }
 
 impl Until {
-    /// A node that lags behind has not even heard of what was asked for.
+    /// Whether the changes have completed. Also checks the epoch, because a lagging node may not have seen them yet.
     fn is_fulfilled(&self, now: &MovesResponse) -> bool {
         let left = !now.leaving.iter().any(|node| self.leaving.contains(node));
         let made = !now.keyspaces.iter().any(|name| self.keyspaces.contains(name));
@@ -314,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn moves_show_rate_rest_and_last_error() {
+    fn moves_show_the_rate_the_remaining_time_and_the_last_error() {
         let begin = Instant::now();
         let before = seen(begin, 192, vec![one(7, "comparing", 1 << 20, "")]);
         let moves = vec![one(7, "comparing", 5 << 20, "n2 can't be reached"), one(8, "waiting", 0, "")];
         let now = seen(begin + Duration::from_secs(2), 96, moves);
         let json = now.json(Some(&before));
         assert_eq!((&json["bytes_per_second"], &json["change"]["eta_ms"]), (&json!(2 << 20), &json!(10_000)));
-        assert_eq!(json["moves"][1]["bytes_per_second"], Value::Null, "it was not there before");
+        assert_eq!(json["moves"][1]["bytes_per_second"], Value::Null, "the move is not in the earlier snapshot");
         let text = now.text(Some(&before));
         for part in ["96 of 192", "2.0 MiB/s", "10.0 s left", "n2 can't be reached", "fetched by n4", "node 2 can't be"]
         {
@@ -331,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn many_partitions_that_only_wait_for_their_turn_are_counted() {
+    fn waiting_partitions_beyond_the_table_limit_are_only_counted() {
         let mut moves: Vec<_> = (0..60).map(|partition| one(partition, "waiting", 0, "")).collect();
         moves.push(one(99, "flushing", 1, ""));
         let text = seen(Instant::now(), 61, moves).text(None);
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_a_while_is_counted_and_not_waited_for() {
+    fn kept_partitions_are_counted_but_not_waited_for() {
         let mut now = seen(Instant::now(), 0, vec![one(7, "kept", 1, ""), one(8, "kept", 1, "")]);
         (now.latest.change, now.latest.waits) = (None, Vec::new());
         assert!(now.is_over());
@@ -355,19 +357,19 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_is_fulfilled_when_its_change_has_ended_and_who_leaves_has_left() {
+    fn a_change_is_complete_when_rebalancing_ends_and_leavers_have_left() {
         let mut now = seen(Instant::now(), 0, Vec::new()).latest;
         let asked = |asked| Until { asked, ..Until::default() };
         assert!(!asked(1).is_fulfilled(&now), "a change is under way");
         now.change = None;
         assert!(asked(1).is_fulfilled(&now));
-        assert!(!asked(2).is_fulfilled(&now), "this node has not heard of it");
+        assert!(!asked(2).is_fulfilled(&now), "this node has not seen the request");
         now.leaving = vec![5];
         let left = |node| Until { leaving: vec![node], ..asked(1) };
         assert!(!left(5).is_fulfilled(&now) && left(4).is_fulfilled(&now));
         (now.epoch, now.keyspaces) = (7, vec!["carts".to_owned()]);
         let made = |epoch, name: &str| Until { epoch, keyspaces: vec![name.to_owned()], ..asked(1) };
         assert!(!made(7, "carts").is_fulfilled(&now) && made(7, "other").is_fulfilled(&now));
-        assert!(!made(8, "other").is_fulfilled(&now), "this node has not heard of it");
+        assert!(!made(8, "other").is_fulfilled(&now), "this node has not reached the epoch");
     }
 }

@@ -1,4 +1,4 @@
-//! `node`: the members, and changes of them.
+//! `mks node`: lists the members, and changes the membership.
 
 use crate::failure::Failure;
 use crate::moves::{self, Until};
@@ -36,8 +36,8 @@ pub(super) enum NodeCommand {
         /// Numbers of the nodes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<u64>,
-        /// The nodes are lost for good: the cluster does not wait for data that only they hold, and never admits them
-        /// again
+        /// The nodes are permanently lost: the cluster does not wait for data that only they hold, and never admits
+        /// them again
         #[arg(long)]
         dead: bool,
         #[command(flatten)]
@@ -75,7 +75,7 @@ pub(super) enum NodeCommand {
     },
 }
 
-/// What a change is asked for.
+/// The options that all membership changes share.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct HowArgs {
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub(super) struct HowArgs {
     force: bool,
 }
 
-/// Whether a change is only planned, goes by a plan, or is followed to its end.
+/// The options for a dry run, for applying an earlier plan, and for waiting until a change has completed.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct PlanArgs {
     /// Dry run: show what would move, and change nothing
@@ -100,7 +100,7 @@ pub(super) struct PlanArgs {
 }
 
 impl PlanArgs {
-    /// What comes after what would move, or moves.
+    /// The closing line to print after a plan.
     pub(super) fn end(self, epoch: u64) -> String {
         match self {
             Self { plan: true, .. } => {
@@ -115,7 +115,7 @@ impl PlanArgs {
 }
 
 impl NodeCommand {
-    /// The changes that it requests; `None` for [`NodeCommand::List`].
+    /// The membership changes that the command requests, or `None` for [`NodeCommand::List`].
     fn wishes(&self) -> Option<(Vec<Asked>, HowArgs)> {
         Some(match self {
             Self::List => return None,
@@ -134,7 +134,7 @@ impl NodeCommand {
         })
     }
 
-    /// The nodes that it asks to leave.
+    /// The nodes that the command asks to leave.
     fn leaving(&self) -> &[u64] {
         if let Self::Leave { nodes, .. } = self { nodes } else { &[] }
     }
@@ -214,7 +214,7 @@ pub(super) fn standing(member: &MemberStatus) -> &'static str {
     }
 }
 
-/// What a member is in the epoch log.
+/// A member's Raft role in the epoch log.
 pub(super) fn role(member: &MemberStatus) -> &'static str {
     match (member.leader, member.voter) {
         (true, _) => "leader",
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_says_what_moves_and_how_to_do_it() {
+    fn a_plan_shows_what_moves_and_how_to_apply_it() {
         let load = PlannedLoad { node: 4, before: 0, after: 192, gains: 192, loses: 0 };
         let plan = ChangePlan {
             epoch: 17,
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn members_show_their_standing_and_where_they_are_going() {
+    fn members_show_their_state_and_future_partition_count() {
         let member = MemberStatus {
             node: 4,
             partitions: 0,

@@ -1,4 +1,5 @@
-//! What commands print: text for people or JSON for scripts, results on stdout, everything else on stderr.
+//! Prints the output of commands, as human-readable text or as JSON. Results go to stdout, and everything else to
+//! stderr.
 
 use crate::failure::Failure;
 use crate::terminal::harmless;
@@ -12,24 +13,22 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-/// How long a command that failed waits for stderr to take the reason. Its reader may be paused, and a node that can't
-/// start must still end.
+/// How long a failed command waits to write its error to stderr. The reader of stderr may be paused, and a node that
+/// can't start must still exit.
 const REASON_WAIT: Duration = Duration::from_secs(2);
 
-/// Where results go.
+/// Prints results in the format that the user chose.
 #[derive(Debug)]
 pub(crate) struct Output {
     json: bool,
 }
 
 impl Output {
-    /// `json`: for scripts.
     #[must_use]
     pub(crate) const fn new(json: bool) -> Self {
         Self { json }
     }
 
-    /// True when JSON was asked for.
     #[must_use]
     pub(crate) const fn is_json(&self) -> bool {
         self.json
@@ -47,7 +46,7 @@ impl Output {
         self.raw(line.as_bytes())
     }
 
-    /// Bytes as they are, except in a terminal.
+    /// Writes bytes to stdout unchanged, except that control characters are escaped on a terminal.
     pub(super) fn raw(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut stdout = Stdout::new();
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| Failure::Local(error.into()))
@@ -58,17 +57,17 @@ impl Output {
         remark(text);
     }
 
-    /// Says on stderr why a command failed.
+    /// Prints a command's error on stderr.
     pub(super) fn failure(&self, failure: &Failure) {
         let text = if self.json { json!({ "error": failure.json() }).to_string() } else { format!("mks: {failure}") };
         let (done, written) = mpsc::channel::<()>();
         let write = move || {
-            // If stderr has no reader, the exit code still says that the command failed.
+            // If stderr has no reader, the exit code still reports the failure.
             remark(&text);
             drop(done);
         };
         if thread::Builder::new().spawn(write).is_ok() {
-            // An error when the thread has ended, or after the wait.
+            // Returns when the thread drops `done`, or after the timeout.
             let _ = written.recv_timeout(REASON_WAIT);
         }
     }
@@ -76,11 +75,11 @@ impl Output {
 
 /// Prints a remark on stderr.
 pub(crate) fn remark(text: &str) {
-    // The command goes on when stderr can't be written.
+    // The command continues if stderr can't be written.
     drop(writeln!(std::io::stderr(), "{}", harmless(text.as_bytes())));
 }
 
-/// Standard output. A terminal gets each write as [`harmless`] text, so a write must end where a character does.
+/// Standard output. On a terminal, each write is escaped with [`harmless`], so it must end on a character boundary.
 #[derive(Debug)]
 pub(crate) struct Stdout {
     is_terminal: bool,
@@ -113,7 +112,7 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
-/// A progress bar on stderr, only where a person looks at a terminal. `steps`: `None` if their number is unknown.
+/// A progress bar on stderr, which is hidden unless stderr is a terminal. `steps` is `None` if the total is unknown.
 #[must_use]
 pub(crate) fn progress(what: &str, steps: Option<u64>) -> ProgressBar {
     if !std::io::stderr().is_terminal() {

@@ -1,4 +1,4 @@
-//! `repair`: compares what a node holds with the other owners now.
+//! `mks repair`: runs anti-entropy between a node and the other owners now.
 
 use crate::failure::Failure;
 use crate::follow::follow;
@@ -21,14 +21,14 @@ pub(super) struct RepairArgs {
 pub(super) async fn repair(client: &Client, args: &RepairArgs, output: &Output) -> Result<(), Failure> {
     let partition = args.partition;
     let ask = |mut admin: AdminClient<Channel>| async move { admin.repair(RepairRequest { partition }).await };
-    // Asking twice repairs twice, which changes nothing.
+    // A repair is idempotent, so the call may be retried.
     let steps = client.admin(Retry::Read, ask).await?;
     let last = follow(steps, "comparing", "repair", |step: &RepairProgress| step.left).await?;
     output.result(&repair_json(&last), |_| repair_text(&last))?;
     unfinished(&last).map_or(Ok(()), |reason| Err(Failure::Unfinished(reason)))
 }
 
-/// Why the node may still differ from other owners, and what to do.
+/// The error message if comparisons failed or were skipped, so that the node may still differ from other owners.
 fn unfinished(done: &RepairProgress) -> Option<String> {
     let RepairProgress { failed, plugin_drift, .. } = done;
     match (failed, plugin_drift) {
@@ -52,9 +52,9 @@ fn repair_json(done: &RepairProgress) -> Value {
 }
 
 fn repair_text(done: &RepairProgress) -> String {
-    let RepairProgress { clean, mended, records_sent, records_received, .. } = done;
+    let RepairProgress { clean, mended: repaired, records_sent, records_received, .. } = done;
     format!(
-        "{clean} comparisons found no differences, {mended} found and repaired some: {records_sent} records sent, \
+        "{clean} comparisons found no differences, {repaired} found and repaired some: {records_sent} records sent, \
          {records_received} received, {} transferred",
         units::bytes(done.bytes)
     )
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_repair_could_not_do_is_a_failure() {
+    fn an_incomplete_repair_is_a_failure() {
         let done = RepairProgress { clean: 5, mended: 1, records_sent: 70, ..RepairProgress::default() };
         assert!(repair_text(&done).contains("70 records sent"));
         assert_eq!((&repair_json(&done)["mended"], unfinished(&done)), (&json!(1), None));

@@ -1,4 +1,4 @@
-//! `mks ring`: who owns what, and how widely copies are scattered.
+//! `mks ring`: shows the owners of each partition, and the scatter width of the replicas.
 
 use crate::failure::Failure;
 use crate::output::{Output, table};
@@ -81,12 +81,12 @@ fn ring_text(ring: &RingResponse, key: Option<&str>) -> String {
     format!("epoch {}, {} partitions{change}\n{rows}\n{}", ring.epoch, ring.partitions, Scatter::of(ring).text())
 }
 
-/// How widely the copies of keys are scattered, where each has [`Scatter::COPIES`] of them.
+/// The copysets and the scatter width of a ring, assuming [`Scatter::COPIES`] replicas of each key.
 #[derive(Debug, PartialEq, Eq)]
 struct Scatter {
-    /// Sets of nodes that lose data if all of one set are lost.
+    /// The number of distinct replica sets (copysets). Losing all nodes of one set loses data.
     sets: usize,
-    /// With how many others a node shares its data: the fewest and the most.
+    /// The minimum and maximum number of other nodes that a node shares data with.
     least: usize,
     most: usize,
 }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_reads_by_ranges_and_by_key() {
+    fn the_ring_is_shown_by_range_and_for_one_key() {
         let range = RingRange { first: 3, last: 5, owners: vec![1, 2], ..RingRange::default() };
         let ring = RingResponse { epoch: 7, partitions: 256, ranges: vec![range], ..RingResponse::default() };
         assert!(ring_text(&ring, None).contains("3 to 5"));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_how_widely_copies_are_scattered() {
+    fn the_ring_reports_copysets_and_scatter_width() {
         let range = |owners: &[u64]| RingRange { owners: owners.to_vec(), ..RingRange::default() };
         // Only the first three owners have copies; their order does not matter.
         let ranges = vec![range(&[1, 2, 3, 4]), range(&[3, 2, 1, 5]), range(&[1, 2, 4, 3])];

@@ -1,4 +1,4 @@
-//! `scrub`: a node checks the records on its own disk now.
+//! `mks scrub`: makes a node check the records on its disk now.
 
 use crate::failure::Failure;
 use crate::follow::follow;
@@ -22,7 +22,7 @@ pub(super) struct ScrubArgs {
 pub(super) async fn scrub(client: &Client, args: &ScrubArgs, output: &Output) -> Result<(), Failure> {
     let partition = args.partition;
     let ask = |mut admin: AdminClient<Channel>| async move { admin.scrub(ScrubRequest { partition }).await };
-    // Asking twice looks twice, which changes nothing.
+    // A scrub is idempotent, so the call may be retried.
     let steps = client.admin(Retry::Read, ask).await?;
     let last = follow(steps, "checking", "scrub", |step: &ScrubProgress| step.left).await?;
     output.result(&progress_json(&last), |_| progress_text(&last))
@@ -70,7 +70,7 @@ fn progress_text(done: &ScrubProgress) -> String {
     text + &faults_text(&done.faults)
 }
 
-/// One line for each, led by a line break.
+/// Formats one line for each fault. Each line starts with a newline.
 fn faults_text(faults: &[DiskFault]) -> String {
     let mut text = String::new();
     for fault in faults {
@@ -94,14 +94,14 @@ pub(super) fn status_json(status: &ScrubStatus) -> Value {
     })
 }
 
-/// One line, and one more for each fault.
+/// Formats the scrub status as one summary line, plus one line for each fault.
 pub(super) fn status_text(status: &ScrubStatus) -> String {
-    let ScrubStatus { passes, partitions_done, partitions, damaged, altered, unreadable, mended, .. } = status;
+    let ScrubStatus { passes, partitions_done, partitions, damaged, altered, unreadable, mended: repaired, .. } = status;
     let checked = units::bytes(status.bytes);
     let found = match damaged + altered + unreadable {
         0 => "no damage found".to_owned(),
         _ => format!(
-            "{damaged} damaged records ({mended} repaired), {altered} altered and {unreadable} unreadable buckets{}",
+            "{damaged} damaged records ({repaired} repaired), {altered} altered and {unreadable} unreadable buckets{}",
             faults_text(&status.faults)
         ),
     };
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_disk_did_is_named() {
+    fn the_output_lists_each_disk_fault() {
         let done = ScrubProgress { records: 7, bytes: 900, ..ScrubProgress::default() };
         assert_eq!(progress_text(&done), "checked 7 records (900 B): no damage found");
         let fault = DiskFault {

@@ -1,6 +1,7 @@
-//! The request ids that commands of this user have sent lately, so that a repeated command is marked as a retry.
+//! Records the request ids that this user's commands have sent recently, so that a repeated command is marked as a
+//! retry.
 //!
-//! A first attempt is not marked, because a retry waits for all replicas that could know an earlier one.
+//! A first attempt is not marked, because a retry waits for all replicas that could know of an earlier attempt.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
-//! Who asks for a change of the configuration: `mks epoch` shows it.
+//! Attaches the author's name to configuration changes. `mks epoch` shows the name.
 
-/// Longest name that a node takes.
+/// The maximum length of an author's name that a node accepts.
 const WHO_BYTES_MAX: usize = 64;
 
-/// A request that changes the configuration, with the name of its sender.
+/// Wraps a configuration change in a request whose metadata `mks-who` names the author.
 pub(crate) fn signed<T>(request: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(request);
     if let Ok(who) = who().parse() {
@@ -12,7 +12,7 @@ pub(crate) fn signed<T>(request: T) -> tonic::Request<T> {
     request
 }
 
-/// User and host, as far as they are known, in visible ASCII.
+/// The author as `user@host`, in printable ASCII.
 fn who() -> String {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok()).filter(|user| !user.is_empty());
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));

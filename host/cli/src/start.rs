@@ -1,4 +1,4 @@
-//! `start` and `config`: from flags, environment and file to a running node.
+//! `mks start` and `mks config`: load a node's configuration from flags, environment and file, and run or check it.
 
 use crate::failure::Failure;
 use crate::output::Output;
@@ -22,7 +22,7 @@ enum LogFormatArg {
     Json,
 }
 
-/// `mks start`. Everything that a file can say can be said here; flags win.
+/// `mks start`. Every setting of the configuration file can also be a flag, and flags take precedence.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct StartArgs {
     /// Configuration file; `mks config example` prints one with every setting
@@ -101,7 +101,7 @@ pub(super) enum ConfigCommand {
 
 impl StartArgs {
     fn sources(&self) -> Sources {
-        // A variable that is no UTF-8 can't be one of ours: all our names and values are text.
+        // Skip variables that are not UTF-8, because all settings have text names and values.
         let environment = std::env::vars_os().filter_map(|(n, v)| Some((n.into_string().ok()?, v.into_string().ok()?)));
         Sources { file: self.config.clone(), environment: environment.collect(), flags: self.flags() }
     }
@@ -143,7 +143,7 @@ impl StartArgs {
 pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
     let sources = args.sources();
     let config = Config::load(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
-    // Dropped last: it writes the lines that are left.
+    // Dropped last, because the drop flushes the remaining log lines.
     let log = log::start(&config.log)?;
     config.check_data_dir()?;
     sources.ignored().iter().for_each(|variable| tracing::warn!("{variable}"));
@@ -161,7 +161,7 @@ pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
         ConfigCommand::Check(args) => {
             let sources = args.sources();
             let config = Config::check(&sources).map_err(|error| Failure::Usage(error.to_string()))?.fitted();
-            // A start would end with an adapter that does not load.
+            // Load the adapters too, because `mks start` fails if one does not load.
             let (_home, sandbox) = plugin::sandbox()?;
             adapters::choose(&config, &sandbox).map_err(|error| Failure::Usage(format!("{error:#}")))?;
             let node = config.node.id.0;
@@ -176,8 +176,8 @@ pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
     }
 }
 
-/// One worker means one thread for everything: on two cores, more than one costs a third more CPU
-/// (docs/design/architecture.md, Threads).
+/// Builds the tokio runtime. With one worker it is single-threaded, because on two cores more threads cost a third more
+/// CPU (docs/design/architecture.md, Threads).
 fn runtime(workers: usize) -> std::io::Result<tokio::runtime::Runtime> {
     if workers == 1 {
         return tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_may_name_the_others() {
+    fn a_bootstrap_node_may_also_have_join_addresses() {
         let config = load("mks --id 1 --data-dir d --bootstrap --join a:1,b:2");
         assert!(config.cluster.bootstrap);
         assert_eq!(config.cluster.join, ["a:1", "b:2"]);

@@ -7,10 +7,10 @@ use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 use tempfile::NamedTempFile;
 
-/// The first word of a file with a token. No other file is ever overwritten with one.
+/// The prefix of a token file. A file without it is never overwritten with a token.
 const MARK: &str = "mks-token ";
 
-/// Replaces a file in one step, so that a killed command leaves the old content or the new one.
+/// Replaces a file atomically, so that a killed command leaves either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     let write = || -> std::io::Result<()> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
@@ -23,7 +23,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     write().with_context(|| format!("can't write {}", path.display()))
 }
 
-/// The token in a file. `None`: the file is empty or does not exist.
+/// Reads the token from a file. Returns `None` if the file is empty or does not exist.
 pub(crate) fn read_token(path: &Path) -> anyhow::Result<Option<Bytes>> {
     let text = match std::fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

@@ -1,4 +1,4 @@
-//! `status`: one node, and its view of the cluster.
+//! `mks status`: shows the state of one node, and its view of the cluster.
 
 use crate::failure::Failure;
 use crate::node::{role, standing};
@@ -58,7 +58,7 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     let ready = if status.ready { "serving" } else { "not serving" };
     let (up, memory) = (units::span(status.uptime_ms), units::bytes(status.resident_bytes));
     let figures = format!("; up {up}, {memory} resident, {} operations in progress", status.operations);
-    // A user without the right `observe` gets no figures.
+    // A user without the right `observe` receives no statistics.
     let _ = writeln!(text, "{ready}{}", if status.uptime_ms == 0 { "" } else { &figures });
     if let Some(store) = &status.store {
         let disk = units::bytes(store.disk_bytes);
@@ -86,17 +86,17 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     text + &members_text(members)
 }
 
-/// The first lines of `mks status`: one that says that all is well, or everything that needs an operator.
+/// The first lines of `mks status`: either one OK line, or all problems that need an operator.
 fn health_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     let mut text = String::new();
     // Writing to a String can't fail.
     if !status.ready {
         let _ = writeln!(text, "NOT serving: {}", status.not_ready);
     }
-    // A node that does not serve has its reason among the warnings as well.
+    // The reason why a node is not ready is also among its warnings, so skip the duplicate.
     let details = || status.warning_details.iter().filter(|warning| warning.text != status.not_ready);
     let listed: String = details().map(|warning| warning::text(warning, "")).collect();
-    // A node of the first release has texts only.
+    // A node of the first release sends only `warnings`, without `warning_details`.
     for warning in status.warnings.iter().filter(|text| status.warning_details.is_empty() && **text != status.not_ready)
     {
         let _ = writeln!(text, "WARNING: {warning}");
@@ -152,7 +152,7 @@ fn members_text(members: &[MemberStatus]) -> String {
     rows.to_string()
 }
 
-/// Writes and comparisons that the answering node has to make up for with a member.
+/// Describes the hints and anti-entropy work that the queried node has pending for a member.
 fn owed_text(member: &MemberStatus) -> String {
     let mut parts = Vec::new();
     if member.hints > 0 {
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn status_begins_with_why_a_node_does_not_serve_and_every_warning() {
+    fn status_starts_with_the_not_ready_reason_and_all_warnings() {
         let status = StatusResponse {
             not_ready: "forming: 1 of 3".into(),
             warnings: vec!["forming: 1 of 3".into(), "node 4 owns nothing".into()],
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_says_that_a_new_cluster_is_healthy() {
+    fn the_first_line_reports_a_new_cluster_as_healthy() {
         let member = MemberStatus { alive: true, linked: true, ..MemberStatus::default() };
         let mut members = vec![member; 3];
         let seals = SealStatus { sealed: vec![0; 4], waits: vec!["for n2, n3".into()], ..SealStatus::default() };

@@ -1,8 +1,10 @@
-//! `storage migrate`: a stopped node's data, copied to another engine or behind other adapters. `storage verify` and
-//! `promote`: a stopped node's data, compared with their shadow on a second engine, and exchanged for it.
+//! `mks storage`: offline operations on a stopped node's data.
 //!
-//! A node copies by itself when its config names another chain. This is for operators who want to see it done, and its
-//! outcome, before the node starts.
+//! `migrate` copies the data to another engine or adapter chain. `verify` compares the store with its shadow on a
+//! second engine, and `promote` then replaces the store with the shadow.
+//!
+//! A node also migrates by itself when its configuration names another chain. The command lets operators see the result
+//! before the node starts.
 
 use crate::failure::Failure;
 use crate::output::{Output, progress, table};
@@ -35,7 +37,7 @@ pub(super) enum StorageCommand {
     Promote(Place),
 }
 
-/// Where a stopped node keeps its data.
+/// The options that locate a stopped node's data.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Place {
     /// Configuration file of the node
@@ -48,8 +50,8 @@ pub(super) struct Place {
 
 /// `mks storage migrate`
 ///
-/// Chains are written as in the config: a name, names with commas, or a TOML list with options and secrets. The copy is
-/// read back and compared before it takes the place of what was there; a kill on the way leaves the data as they were.
+/// A chain is written as in the configuration: a name, comma-separated names, or a TOML list with options and secrets.
+/// The copy is read back and compared before it replaces the store. If the command is killed, the data stays unchanged.
 #[derive(Clone, Debug, Args)]
 pub(super) struct MigrateArgs {
     #[command(flatten)]
@@ -81,7 +83,7 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     let found = found.with_context(|| format!("{} contains no store", data_dir.display()))?;
     let Chosen { options, mut adapters, .. } = adapters::choose(&to, &sandbox)?;
     if let Some(chain) = &args.from {
-        // The engine's options are those of the new one.
+        // `storage.options` belongs to the new engine, so clear it for the old chain.
         let from = args.place.load("--from", Some(chain), &[("storage.options", "{}")])?;
         let from = adapters::choose(&from, &sandbox)?;
         check_from(&from.adapters.stack(from.options.engine), &found)?;
@@ -99,14 +101,14 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     })
 }
 
-/// With the caches of the node.
+/// Creates a sandbox that uses the node's plugin cache.
 fn sandbox(config: &Config) -> anyhow::Result<Arc<Sandbox>> {
     let directory = config.node.data_dir.join("plugins");
     let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() });
     sandbox.context("can't start the plugin sandbox")
 }
 
-/// A copy in memory would be gone at once, and what is not there is no data of a node.
+/// Checks that the data directory exists, and that the engine is not `memory`, which would lose the copy at once.
 fn ensure_there(config: &Config) -> anyhow::Result<()> {
     let data_dir = &config.node.data_dir;
     ensure!(data_dir.is_dir(), "the data directory {} does not exist", data_dir.display());
@@ -154,7 +156,8 @@ fn verify(place: &Place, promotes: bool, output: &Output) -> Result<(), Failure>
 }
 
 impl Place {
-    /// The configuration with this chain.
+    /// Loads the node's configuration, with `chain` as `storage.adapter` and the overrides in `more`. Errors cite the
+    /// flag `name`.
     fn load(&self, name: &str, chain: Option<&str>, more: &[(&str, &str)]) -> Result<Config, Failure> {
         let flag = |name: &str, field: &str, value: &str| Flag {
             name: name.to_owned(),
@@ -163,7 +166,7 @@ impl Place {
         };
         let mut flags: Vec<Flag> = more.iter().map(|(field, value)| flag(name, field, value)).collect();
         if self.config.is_none() {
-            // The data know whose they are; nothing here asks.
+            // The configuration requires a node id, but these commands do not use it.
             flags.push(flag("--data-dir", "node.id", "1"));
         }
         flags.extend(self.data_dir.as_deref().map(|directory| flag("--data-dir", "node.data_dir", directory)));
@@ -174,7 +177,7 @@ impl Place {
     }
 }
 
-/// Copying is the first half, reading it back the second.
+/// Updates the progress bar of a migration. Copying fills the first half, and verifying the copy fills the second.
 fn show(bar: &ProgressBar, swapping: &Swapping) -> bool {
     let half = swapping.about.max(swapping.entries);
     bar.set_length(2 * half);
@@ -258,7 +261,7 @@ fn verified_text(verified: &Verified, promoted: bool, seconds: f64) -> String {
     text
 }
 
-/// The shadow of a running node's store, for scripts.
+/// Converts the status of a running node's shadow engine to JSON.
 pub(super) fn shadow_json(shadow: &StoreShadow) -> Value {
     json!({
         "engine": shadow.engine, "state": shadow.state, "reason": shadow.reason, "batches": shadow.batches,
@@ -268,7 +271,7 @@ pub(super) fn shadow_json(shadow: &StoreShadow) -> Value {
     })
 }
 
-/// The shadow of a running node's store, in one line.
+/// Formats the status of a running node's shadow engine as one line.
 pub(super) fn shadow_text(shadow: &StoreShadow) -> String {
     let StoreShadow { engine, state, reason, batches, lag, filled, compared, differing, .. } = shadow;
     let state = match state.as_str() {
@@ -277,7 +280,7 @@ pub(super) fn shadow_text(shadow: &StoreShadow) -> String {
         "failed" => format!("HAS FAILED: {reason}"),
         state => format!("is {state}"),
     };
-    // What it has not written yet, the store has.
+    // The store has written `lag` more batches than the shadow, so compare the time per batch.
     let of_store = shadow.store_write_us as f64 / (batches + lag) as f64;
     let speed = match shadow.write_us as f64 / *batches as f64 / of_store {
         times if times.is_finite() => format!(", writes take {times:.1} times as long as in the store"),
@@ -295,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shadow_is_one_line_that_says_how_it_does() {
+    fn the_shadow_status_is_one_line() {
         let following = StoreShadow {
             engine: "rocksdb".into(),
             state: "following".into(),

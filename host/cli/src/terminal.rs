@@ -1,18 +1,18 @@
-//! Keys, values and names are text of other users. A terminal must show them, and never obey them.
+//! Escapes terminal control sequences in keys, values and names, which come from other users and can't be trusted.
 
 use mks_proto::context_text;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Characters of a value in a table, and of input in an error.
+/// The maximum number of characters shown of a value in a table, or of input in an error.
 const EXCERPT_CHARS: usize = 60;
 
-/// Control characters, and the marks that reorder text from right to left.
+/// Whether a terminal interprets the character: a control character or a bidirectional override.
 fn is_obeyed(character: char) -> bool {
     character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Bytes as one line: text with escapes for what a terminal would obey, other bytes as base64.
+/// Formats bytes as one line: UTF-8 with its control characters escaped, or else base64.
 pub(crate) fn readable(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| format!("base64:{}", context_text::to_text(bytes)), one_line)
 }
@@ -21,7 +21,7 @@ fn one_line(text: &str) -> String {
     text.chars().flat_map(|c| if is_obeyed(c) { c.escape_default().collect() } else { vec![c] }).collect()
 }
 
-/// Cuts a long text short.
+/// Truncates a text to [`EXCERPT_CHARS`] characters, and marks the cut with an ellipsis.
 pub(crate) fn shortened(text: String) -> String {
     match text.char_indices().nth(EXCERPT_CHARS) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -36,7 +36,7 @@ pub(crate) fn excerpt(input: impl AsRef<[u8]>) -> String {
     shortened(one_line(&String::from_utf8_lossy(start)))
 }
 
-/// Output for a terminal: line ends and tabs stay, and all else that it would obey is escaped as in JSON.
+/// Escapes control characters as JSON does, except for newlines and tabs. Also escapes invalid UTF-8.
 pub(crate) fn harmless(output: &[u8]) -> Cow<'_, str> {
     let is_kept = |character: char| !is_obeyed(character) || matches!(character, '\n' | '\t');
     if let Some(text) = std::str::from_utf8(output).ok().filter(|text| text.chars().all(is_kept)) {
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_escaped() {
+    fn control_characters_are_escaped() {
         assert_eq!(readable("grüße\n\u{1b}[2J\u{202e}".as_bytes()), "grüße\\n\\u{1b}[2J\\u{202e}");
         assert_eq!(readable(b"\xff"), "base64:_w");
         assert_eq!(harmless(b"a\tb\r\n\x1b]0;title\x07\r\xff"), "a\tb\n\\u001b]0;title\\u0007\\u000d\\xff");

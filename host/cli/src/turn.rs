@@ -1,4 +1,4 @@
-//! Scans and watches wait while their nodes serve as many streams as they may.
+//! Retries scans and watches while their nodes are at their stream limit.
 
 use crate::output::remark;
 use mks_client::Error;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Asks for the next message of a stream until a node has a place for it, or the deadline has passed.
+/// Requests the next message of a stream, and retries on BUSY until the deadline passes.
 pub(crate) async fn in_turn<T>(
     deadline: Option<Duration>,
     mut next: impl AsyncFnMut() -> Result<T, Error>,

@@ -1,4 +1,4 @@
-//! `apply`, `view`, and in everyday words `counter` and `set`: values of keyspaces with a data type.
+//! The commands for keyspaces with a data type: `apply` and `view`, and the shorthands `counter` and `set`.
 
 use crate::data::{KeyArgs, ReadArgs, WriteArgs, with_written};
 use crate::failure::Failure;
@@ -162,7 +162,7 @@ async fn operate(
     Ok(client.apply(request).await?)
 }
 
-/// `None`: the key is absent.
+/// Sends a query to the data type. Returns `None` if the key is absent.
 async fn ask(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
     let request = ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) };
     Ok(client.view(request).await?.map(|ViewResponse { answer }| answer))

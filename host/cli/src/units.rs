@@ -1,4 +1,4 @@
-//! Quantities as people type them.
+//! Parses and formats human-readable durations, sizes, ids and tokens.
 
 use bytes::Bytes;
 use mks_client::duration;
@@ -6,13 +6,13 @@ use mks_proto::context_text;
 pub(super) use mks_proto::moment;
 use std::time::Duration;
 
-/// The largest value that any node can be configured to take, bytes.
+/// The largest value size that a node can be configured to accept, in bytes.
 pub(super) const VALUE_BYTES_MAX: u64 = mks::peer::VALUE_BYTES_MAX as u64;
 
-/// A duration, or `never`, which is zero.
+/// Parses a duration, or `never`, which is returned as zero.
 ///
 /// # Errors
-/// As [`duration`]; zero itself is refused, because it reads like "at once".
+/// Fails if [`duration`] does. Also rejects a zero duration, which a user might expect to mean "expire at once".
 pub(super) fn time_to_live(text: &str) -> Result<Duration, String> {
     if text == "never" {
         return Ok(Duration::ZERO);
@@ -23,7 +23,7 @@ pub(super) fn time_to_live(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Sixteen bytes as 32 hex digits, with or without the dashes of a UUID.
+/// Parses a request id: 32 hex digits, with or without the dashes of a UUID.
 pub(super) fn request_id(text: &str) -> Result<[u8; 16], String> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
     let wrong = || format!("{text:?} is not a request id; use 32 hex digits or a UUID");
@@ -33,7 +33,7 @@ pub(super) fn request_id(text: &str) -> Result<[u8; 16], String> {
     u128::from_str_radix(&digits, 16).map(u128::to_be_bytes).map_err(|_| wrong())
 }
 
-/// A context token, as `mks get` tells it.
+/// Parses a causal context, as `mks get` prints it.
 pub(super) fn context(text: &str) -> Result<Bytes, String> {
     context_text::from_text(text.as_bytes()).map_err(|error| error.to_string())
 }
@@ -44,15 +44,15 @@ pub(super) fn token(text: &str) -> Result<Bytes, String> {
         .map_err(|_| "this is no token of an earlier page: copy it whole".to_owned())
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a number of keys: `1 key`, `2 keys`.
 pub(super) fn keys(count: u64) -> String {
     format!("{count} key{}", if count == 1 { "" } else { "s" })
 }
 
-/// The size of a value: `2000`, `64KB`, `1 MiB`. All units are binary.
+/// Parses the size of a value: `2000`, `64KB`, `1 MiB`. All units are binary.
 ///
 /// # Errors
-/// For other texts, and for sizes that no value may have.
+/// Fails if the text is not a size, or exceeds [`VALUE_BYTES_MAX`].
 pub(super) fn size(text: &str) -> Result<usize, String> {
     match mks::size::parse(text)? {
         bytes @ ..=VALUE_BYTES_MAX => Ok(bytes as usize),
@@ -67,7 +67,7 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
     is_sensible.then_some(lifetime).ok_or_else(|| "use at least 1s and at most 100 years".to_owned())
 }
 
-/// Bytes in the largest binary unit that leaves a number above one.
+/// Formats a byte count in the largest binary unit in which the number is at least one.
 pub(super) fn bytes(count: u64) -> String {
     let mut value = count as f64;
     for unit in ["B", "KiB", "MiB", "GiB", "TiB"] {
@@ -79,7 +79,7 @@ pub(super) fn bytes(count: u64) -> String {
     unreachable!("the last unit always returns")
 }
 
-/// Milliseconds in the two largest units: `3d 4h`, `12.5 s`.
+/// Formats milliseconds in the two largest units: `3d 4h`, `12.5 s`.
 pub(super) fn span(ms: u64) -> String {
     match ms {
         0..60_000 => format!("{:.1} s", ms as f64 / 1e3),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_reads_as_date_and_time() {
+    fn a_moment_is_formatted_as_date_and_time() {
         for (ms, text) in [
             (0, "1970-01-01 00:00:00"),
             (951_782_400_000, "2000-02-29 00:00:00"),
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_read_well() {
+    fn sizes_and_spans_are_formatted_in_suitable_units() {
         assert_eq!(bytes(1_023), "1023 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
         assert_eq!(bytes(u64::MAX), "16777216.0 TiB");

@@ -1,4 +1,4 @@
-//! A warning of a node, as text and as JSON.
+//! Formats a node's warning as text or as JSON.
 
 use mks::warning::{Warning, severity_word};
 use serde_json::{Value, json};
@@ -11,7 +11,8 @@ pub(crate) fn json(warning: &Warning) -> Value {
     })
 }
 
-/// Some lines. `source` stands before the text.
+/// Formats a warning with its command and further steps, on several lines. `source` is printed before the warning's
+/// text.
 pub(crate) fn text(warning: &Warning, source: &str) -> String {
     let Warning { code, text, command, machine, steps, .. } = warning;
     let severity = severity_word(warning.severity()).to_uppercase();

@@ -66,10 +66,10 @@ impl WatchArgs {
 pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &Output) -> Result<(), Failure> {
     let request = args.request()?;
     let detail = if args.keys { Detail::Keys } else { Detail::Answer };
-    // A new watch of existing keys begins with resets, and has missed nothing.
+    // Do not warn about the resets at the start of a new watch, which has missed nothing.
     let mut warns = !request.token.is_empty();
     let (mut watch, mut live, mut printed) = (client.watch(request), false, 0);
-    // Changes that no saved token covers would be printed again by the next run.
+    // Continue past the limit until a token is saved. Otherwise the next run would print the last changes again.
     let mut is_unsaved = false;
     while is_unsaved || args.limit.is_none_or(|limit| printed < limit) {
         let message = in_turn(None, async || watch.next().await).await?;

@@ -1,4 +1,4 @@
-//! What the present code still does of what releases did.
+//! Backward compatibility tests: the current code must keep the interfaces and formats of earlier releases.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 mod released;

@@ -1,4 +1,4 @@
-//! A change that leaves no user who can manage users needs a confirmation.
+//! Asks for confirmation before a change that would leave no user who can manage users.
 
 use super::{Access, Change, list};
 use crate::failure::Failure;
@@ -11,7 +11,7 @@ use std::io::{IsTerminal as _, stdin};
 
 const RISK: &str = "after this change no user can manage users, and only the cluster key can add one";
 
-/// The flag of each command that can take the right `users` from a user.
+/// The `--yes` flag of the commands that can remove the right `users` from a user.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Consent {
     /// Do not ask if this leaves no user who can manage users
@@ -19,7 +19,7 @@ pub(crate) struct Consent {
     yes: bool,
 }
 
-/// Makes the change, once it is harmless or confirmed.
+/// Sends an access change. If the change removes the last administrator, asks for confirmation first.
 pub(super) async fn change(client: &Client, change: Change, consent: Consent, output: &Output) -> Result<(), Failure> {
     if !consent.yes && removes_last(list(client).await?, &change) && !has_cluster_key(client).await? {
         if !stdin().is_terminal() {
@@ -74,7 +74,7 @@ mod tests {
     use mks_proto::v1::{RoleGrants, UserInfo, UserSettings};
 
     #[test]
-    fn each_way_to_lose_the_last_administrator_is_found() {
+    fn every_way_to_remove_the_last_administrator_is_detected() {
         let role = RoleGrants { role: "staff".into(), grants: vec!["users".into()] };
         let user = |name: &str| UserInfo { name: name.into(), roles: vec!["staff".into()], ..UserInfo::default() };
         let ada = || UserSettings { name: "ada".into(), ..UserSettings::default() };

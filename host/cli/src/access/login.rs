@@ -1,4 +1,4 @@
-//! `login`, `logout`, `whoami`, and how passwords are read.
+//! The commands `login`, `logout` and `whoami`, and the password prompt.
 
 use super::Access;
 use super::mode::word;
@@ -24,7 +24,7 @@ pub(crate) struct LoginArgs {
     print: bool,
 }
 
-/// Never from an argument: other users of the machine could see that.
+/// Reads a password from a prompt or stdin. Never from an argument, which other users of the machine could see.
 fn read_password(prompt: &str) -> anyhow::Result<String> {
     let password = if stdin().is_terminal() {
         Term::stderr().write_str(prompt).and_then(|()| Term::stderr().read_secure_line())

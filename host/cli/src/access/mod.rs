@@ -35,7 +35,7 @@ pub(crate) enum AccessCommand {
     /// Create, revoke and list API tokens
     #[command(subcommand)]
     Token(tokens::TokenCommand),
-    /// Show or set whether the cluster enforces rights, and whom it would refuse
+    /// Show or set whether the cluster enforces rights, and list the requests that it would refuse
     Access(mode::ModeArgs),
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn run(client: &Client, command: AccessCommand, output: &Output
     }
 }
 
-/// Makes a change, and prints what has changed.
+/// Sends an access change, and prints the node's summary of it.
 pub(crate) async fn change(client: &Client, change: Change, output: &Output) -> Result<(), Failure> {
     let summary = send(client, change).await?.summary;
     output.result(&json!({ "changed": summary }), |_| summary.clone())

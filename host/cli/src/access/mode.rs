@@ -1,4 +1,4 @@
-//! `mks access`: the mode, and what trial mode has found on all nodes.
+//! `mks access`: shows or sets the access mode, and lists the requests that trial mode has recorded on all nodes.
 
 use super::{Change, change, list};
 use crate::failure::Failure;
@@ -24,9 +24,9 @@ enum Mode {
 /// `mks access`
 #[derive(Debug, Args)]
 pub(crate) struct ModeArgs {
-    /// The new mode. Without it, the command only shows
+    /// The new mode. Omit it to show the current mode
     mode: Option<Mode>,
-    /// Turn it on although trial mode has found requests in the last hour, or nodes don't answer
+    /// Turn access control on even if trial mode has recorded requests in the last hour, or nodes don't answer
     #[arg(long, requires = "mode")]
     force: bool,
 }
@@ -40,11 +40,12 @@ pub(super) const fn word(mode: AccessMode) -> &'static str {
     }
 }
 
-/// What trial mode has found.
+/// The requests that trial mode has recorded on all nodes.
 #[derive(Default)]
 struct Findings {
-    /// With the id of the node that served them.
+    /// The requests that the mode `on` would refuse, each with the id of the node that served it.
     requests: Vec<(u64, TrialRefusal)>,
+    /// The nodes that did not respond.
     silent: Vec<u64>,
 }
 
@@ -81,7 +82,7 @@ impl Findings {
         let mut rows = table(&["node", "user", "address", "request", "keyspace", "count", "last (UTC)"]);
         for (node, one) in &self.requests {
             let user = if one.user.is_empty() { "(no valid credential)" } else { &one.user };
-            // Any client can choose the name of the keyspace, so it must not control the terminal.
+            // Any client can choose the keyspace name, so escape it to keep control sequences from the terminal.
             let keyspace = one.keyspace.escape_debug().to_string();
             let (node, count, last) = (node.to_string(), one.count.to_string(), moment(one.last_ms));
             rows.add_row([&*node, user, &one.address, &one.method, &keyspace, &count, &last]);

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
-    /// Add grants to a role; a new role is created
+    /// Add grants to a role, and create the role if it does not exist
     Grant(GrantArgs),
-    /// Take grants from a role
+    /// Remove grants from a role
     Revoke {
         #[command(flatten)]
         grants: GrantArgs,

@@ -27,7 +27,7 @@ pub(crate) enum TokenCommand {
     },
     /// Revoke a token
     Revoke {
-        /// Its id, or the whole token
+        /// The id of the token, or the whole token
         id: String,
     },
     /// Show all tokens, without their secrets

@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
-    /// Add a user. It gets in with a certificate, a token or a password
+    /// Add a user, who can authenticate with a certificate, a token or a password
     Add(UserArgs),
-    /// Change a user; all else stays as it is
+    /// Change a user; options that you leave out keep their value
     Alter(AlterArgs),
     /// Remove a user, and revoke its tokens
     Remove {
@@ -50,7 +50,7 @@ pub(crate) struct UserArgs {
 pub(crate) struct AlterArgs {
     #[command(flatten)]
     user: UserArgs,
-    /// Take this role from the user
+    /// Remove this role from the user
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     remove_role: Vec<String>,
     /// Remove the password. This ends the user's logins

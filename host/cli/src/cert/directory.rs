@@ -17,12 +17,12 @@ pub(super) struct Directory {
     authority: Authority,
 }
 
-/// Ten years, or as long as the certificates that it signs.
+/// The validity of a CA: ten years, or longer if the certificates that it signs last longer.
 fn ca_validity(signed: Validity) -> Validity {
     Validity { until: signed.until.max(SystemTime::now() + CA_LIFETIME), ..signed }
 }
 
-/// Writes a file that has no secret. All others can be read only by their owner.
+/// Writes a world-readable file that holds no secret. Other files are readable only by their owner.
 pub(super) fn write_public(path: &Path, text: &str) -> Result<()> {
     state_file::replace(path, text.as_bytes())?;
     Ok(fs::set_permissions(path, Permissions::from_mode(0o644))?)
@@ -67,7 +67,7 @@ impl Directory {
         }
     }
 
-    /// Writes a new key, its certificate and that of the CA into the holder's subdirectory.
+    /// Writes a new key, its certificate and the CA certificate into the subdirectory of a node or user.
     pub(super) fn issue(&self, name: &Name, hosts: &[String], validity: Validity) -> Result<()> {
         let (issued, place) = (self.authority.issue(name, hosts, validity)?, self.place_of(name));
         create_private(&place)?;
@@ -76,13 +76,14 @@ impl Directory {
         write_public(&place.join(CA_FILE), &fs::read_to_string(self.path.join(CA_FILE))?)
     }
 
-    /// Renews the certificates of these holders, or of all. Returns the files that have changed.
+    /// Renews the certificates in the subdirectories `holders`, or all certificates if that is empty. Returns the
+    /// changed files.
     pub(super) fn renew(&self, holders: &[PathBuf], validity: Validity) -> Result<Vec<PathBuf>> {
         let all = holders_in(&self.path)?;
         let place = |holder: &PathBuf| self.path.join(holder.file_name().unwrap_or_default());
         let chosen = if holders.is_empty() { all.clone() } else { holders.iter().map(place).collect() };
         let mut files: Vec<_> = chosen.iter().map(|holder| holder.join(CERT_FILE)).collect();
-        // All are signed before the first is written, so an error changes nothing.
+        // Sign all certificates before writing any, so that a signing error changes nothing.
         let renewed: Vec<_> =
             files.iter().map(|file| self.authority.renew(file, validity)).collect::<Result<_, _>>()?;
         files.iter().zip(renewed).try_for_each(|(file, text)| write_public(file, &text))?;

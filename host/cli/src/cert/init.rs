@@ -1,4 +1,4 @@
-//! `mks cert init`: all files of a new, secure cluster.
+//! `mks cert init`: creates the CA, the keys, the certificates and the configuration files of a new cluster.
 
 use super::directory::{Directory, write_public};
 use super::{CaArgs, show};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::str::FromStr;
 
 const CLUSTER_KEY_FILE: &str = "cluster.key";
-/// The ports for other nodes and for HTTP follow that for clients.
+/// A node uses three consecutive ports: for clients, for other nodes and for HTTP.
 const PORTS: u16 = 3;
 
 /// `mks cert init`
@@ -23,8 +23,8 @@ const PORTS: u16 = 3;
 pub(crate) struct InitArgs {
     #[command(flatten)]
     ca: CaArgs,
-    /// A node's id and hosts, once for each node. Other nodes use the first host. The node takes three ports from PORT
-    /// on [default: 7400]
+    /// A node's id and hosts, once for each node. Other nodes use the first host. The node uses three consecutive
+    /// ports, starting at PORT [default: 7400]
     #[arg(long, required = true, value_name = "ID=HOST[:PORT][,HOST]")]
     node: Vec<NodeHosts>,
     /// Let each node keep its files and data in its subdirectory, and not in /etc/mks and /var/lib/mks
@@ -32,11 +32,11 @@ pub(crate) struct InitArgs {
     in_place: bool,
 }
 
-/// `1=10.0.0.1,db1.example.org`
+/// A node's id and hosts, parsed from an argument such as `1=10.0.0.1,db1.example.org`.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeHosts {
     pub(super) id: u64,
-    /// At least one.
+    /// Never empty.
     hosts: Vec<Host>,
     port: u16,
 }
@@ -57,13 +57,13 @@ impl FromStr for NodeHosts {
     }
 }
 
-/// Without the brackets of an IPv6 address.
+/// Formats a host without the brackets around an IPv6 address.
 fn bare(host: &Host) -> String {
     host.to_string().trim_matches(['[', ']']).to_owned()
 }
 
 impl NodeHosts {
-    /// The hosts for its certificate. Loopback is among them, for local commands and for tunnels.
+    /// The hosts that the node's certificate lists. They include loopback, for local commands and tunnels.
     pub(super) fn certified(&self) -> Vec<String> {
         let given: Vec<_> = self.hosts.iter().map(bare).collect();
         let loopback = ["localhost", "127.0.0.1"].map(str::to_owned).into_iter().filter(|host| !given.contains(host));
@@ -124,7 +124,7 @@ fn write_all(args: &InitArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The first node creates the cluster.
+/// Renders the `mks.toml` of a node. The first node in `all` is the bootstrap node.
 fn config(node: &NodeHosts, all: &[NodeHosts], files: &Path, data: &Path) -> String {
     // A JSON string is also a TOML string.
     let quoted = |path: &Path| serde_json::Value::from(path.to_string_lossy()).to_string();

@@ -47,7 +47,7 @@ pub(crate) enum LocalCommand {
         /// User name
         name: String,
     },
-    /// Extend certificates with their present keys, and the CA if it would expire before them
+    /// Extend certificates with their current keys, and the CA if it would expire before them
     Renew {
         #[command(flatten)]
         ca: CaArgs,

@@ -1,4 +1,4 @@
-//! Certificates as a table, or as JSON.
+//! Prints certificates as a table or as JSON.
 
 use super::directory::holders_in;
 use crate::credentials::{CA_FILE, CERT_FILE};
@@ -11,7 +11,7 @@ use mks_tls::{Certificate, read_certificates};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// Shows the certificates in files and directories. `next` says what to do with them.
+/// Prints the certificates in the given files and directories, followed by the instructions in `next`.
 pub(super) fn show(paths: &[PathBuf], next: &str, output: &Output) -> Result<(), Failure> {
     let (mut rows, mut all) = (table(&["file", "holder", "hosts", "expires (UTC)", "key id"]), Vec::new());
     for file in paths.iter().map(|path| files_in(path)).collect::<Result<Vec<_>, _>>()?.concat() {

@@ -1,4 +1,4 @@
-//! Which column of a table is what, and the put that a row stands for.
+//! Detects which columns of a table hold the key and the value, and converts rows to puts.
 
 use super::head::COLUMNS_MAX;
 use super::json::expires_ms;
@@ -34,10 +34,10 @@ const USUAL_TITLES: [&str; 16] = [
 ];
 const ASK_FOR_TITLE: &str = "Use --title-row with its line if it has titles, or --title-row none if it is data";
 
-/// Columns are counted from 0.
+/// The roles of a table's columns. Indexes start at 0.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
-    /// Cells of the first row.
+    /// The number of cells in the first row.
     pub(super) count: usize,
     /// Empty: the first row is data.
     titles: Vec<String>,
@@ -47,12 +47,13 @@ pub(super) struct Columns {
     sort: Option<usize>,
     expires: Option<usize>,
     encoding: Option<usize>,
-    /// The title row has a space behind each separator, so the cells have one, too.
+    /// The title row has a space after each separator, so such a space is stripped from the data cells too.
     pub(super) spaced: bool,
 }
 
 impl Columns {
-    /// `later_keys` are the first cells of the rows that follow the first one, as far as they were read.
+    /// Detects the columns from the first row. `later_keys` are the first cells of the following rows that were read so
+    /// far.
     pub(super) fn of(first: &ByteRecord, later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<Self> {
         let count = first.len();
         ensure!(count <= COLUMNS_MAX, "the first row has {count} cells, and the limit is {COLUMNS_MAX}");
@@ -99,7 +100,7 @@ impl Columns {
         title.map_or_else(|| format!("column {}", at + 1), |title| format!("\"{}\"", excerpt(title)))
     }
 
-    /// What is stored, for the line that says how the file is read.
+    /// Describes which columns are stored, for the message that reports the detected format.
     pub(super) fn describe(&self) -> String {
         let sort = self.sort.map(|at| format!(", sort key: {}", self.name(at))).unwrap_or_default();
         let value = self.value.map_or_else(|| "the row as JSON".to_owned(), |at| self.name(at));
@@ -145,7 +146,7 @@ impl Columns {
         encoding.decode(cell).map(Bytes::from)
     }
 
-    /// A row as a JSON object. All cells are strings: `007` is no number.
+    /// Encodes a row as a JSON object. All cells become strings, so that `007` keeps its zeros.
     fn object(&self, row: &ByteRecord) -> Result<Bytes, String> {
         let member = |(at, title): (usize, &String)| {
             let cell = Value::from(String::from_utf8_lossy(&self.cell(row, at)?));
@@ -156,7 +157,7 @@ impl Columns {
     }
 }
 
-/// Whether the first row has titles. The error says that it may have them, or not.
+/// Whether the first row is a title row. Fails if that is ambiguous.
 fn is_title(cells: &[String], later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<bool> {
     if let Some(chosen) = options.title_row {
         return Ok(chosen != TitleRow::None);
@@ -176,7 +177,7 @@ fn is_title(cells: &[String], later_keys: &[Vec<u8>], options: &Options) -> anyh
     let keys_are_numbers = later_keys.len() > 1 && later_keys.iter().all(|key| is_number(key));
     let stands_out = keys_are_numbers && !is_number(cells[0].as_bytes());
     let is_usual = cells.iter().all(|cell| USUAL_TITLES.contains(&cell.as_str()));
-    // Wider tables need --key anyway, and that error says more.
+    // Wider tables fail anyway without --key, and that error is more helpful.
     let is_readable = cells.len() == 2 || options.key.is_some();
     ensure!(!(is_readable && (stands_out || is_usual)), "it looks like a title row. {ASK_FOR_TITLE}");
     Ok(false)

@@ -1,4 +1,4 @@
-//! What the first lines of a table show: where it starts, and its separator.
+//! Detects from the first lines of a table where the table starts and which separator it uses.
 
 use super::options::{Options, Quotes, TitleRow};
 use super::text::Text;
@@ -7,25 +7,25 @@ use crate::units::VALUE_BYTES_MAX;
 use anyhow::{Context as _, bail, ensure};
 use std::io::{BufRead as _, Read as _};
 
-/// Longest row, bytes: a value of quotes, each of them doubled, and its keys.
+/// The maximum size of a row: the largest value and its keys, if every byte is a quote that CSV doubles.
 pub(super) const ROW_BYTES_MAX: u64 = 2 * (VALUE_BYTES_MAX + (1 << 20));
-/// As in spreadsheets.
+/// The column limit of common spreadsheets.
 pub(super) const COLUMNS_MAX: usize = 16_384;
-/// Of several that fit, the first one wins.
+/// The separators that are detected, in order of preference.
 const SEPARATORS: [u8; 4] = *b",;\t|";
 const HEAD_LINES: usize = 10;
 
 /// The first lines of a table.
 pub(super) struct Head {
-    /// Lines above the table, such as a heading.
+    /// The number of lines above the table, such as a heading.
     pub(super) skipped: usize,
-    /// The others that were read.
+    /// The lines of the table that were read.
     pub(super) text: Vec<u8>,
     pub(super) separator: u8,
 }
 
 impl Head {
-    /// Of a pipe it takes the lines that have arrived, as soon as one of them is a row.
+    /// Reads the first lines. From a pipe, reads only the lines that have arrived, once they include a row.
     pub(super) fn read(input: &mut Text, is_pipe: bool, options: &Options) -> anyhow::Result<Self> {
         let title_line = if let Some(TitleRow::Line(line)) = options.title_row { line } else { 1 };
         let (mut lines, mut bytes, mut has_row) = (Vec::new(), 0, false);
@@ -44,7 +44,7 @@ impl Head {
             bytes += length;
             lines.push(line);
         }
-        // Spreadsheets write this line for each other.
+        // Spreadsheets may declare the separator in a first line such as `sep=;`.
         let declared = lines.first().and_then(|line| line.strip_prefix(b"sep=")?.first().copied());
         let options = Options { separator: options.separator.or(declared), ..options.clone() };
         let skipped = match options.title_row {
@@ -84,21 +84,21 @@ fn table_start(lines: &[Vec<u8>], options: &Options) -> anyhow::Result<usize> {
     Ok(first)
 }
 
-/// The cells of a line that are not empty, as titles.
+/// The non-empty cells of a line, trimmed and in lower case for comparison with titles.
 fn cells(line: &[u8], options: &Options) -> Vec<String> {
     let separator = most_frequent(line, options);
     let text = |cell: &[u8]| String::from_utf8_lossy(cell).trim().trim_matches('"').to_lowercase();
     line.split(|byte| *byte == separator).take(COLUMNS_MAX).map(text).filter(|cell| !cell.is_empty()).collect()
 }
 
-/// The chosen separator, or the one that the first row has most of.
+/// The separator from the options, or else the most frequent separator of the first row.
 fn most_frequent(text: &[u8], options: &Options) -> u8 {
     let first = counts(text, options).first().copied().unwrap_or_default();
     let most = (0..SEPARATORS.len()).rev().max_by_key(|at| first[*at]).unwrap_or(0);
     options.separator.unwrap_or(SEPARATORS[most])
 }
 
-/// For each complete row that is not blank: how often it has each separator outside of quotes.
+/// Counts each separator outside quotes, for every complete row that is not blank.
 fn counts(text: &[u8], options: &Options) -> Vec<[usize; SEPARATORS.len()]> {
     let (mut rows, mut row, mut quoted) = (Vec::new(), None, false);
     for byte in text.iter().chain(b"\n") {
@@ -119,7 +119,7 @@ fn counts(text: &[u8], options: &Options) -> Vec<[usize; SEPARATORS.len()]> {
     if rows.is_empty() { row.into_iter().collect() } else { rows }
 }
 
-/// The separator that all rows have equally often. A tab wins over others, because data seldom has one.
+/// Picks the separator that occurs equally often in all rows. A tab is preferred, because data seldom contains tabs.
 fn separator_of(text: &[u8], options: &Options) -> anyhow::Result<u8> {
     let rows = counts(text, options);
     let first = rows.first().copied().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! The puts that a JSON object stands for.
+//! Converts a JSON object to puts.
 //!
-//! A value is stored as it stands in the file: numbers keep their digits, objects their order. Only white space between
-//! them goes, so a file that another program has indented gives the same values.
+//! A value is stored as it is written in the file: numbers keep their digits, and objects keep their field order. Only
+//! whitespace between tokens is removed, so a reindented file gives the same values.
 
 use super::options::Options;
 use super::text::NOT_TEXT;
@@ -15,10 +15,10 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
-/// The fields of an object, each as it stands in the file.
+/// The fields of an object, as unparsed JSON text.
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
-/// Fields that `mks range --json` prints beside a value. They are no data of the user.
+/// Metadata fields that `mks range --json` prints next to a value. The import ignores them without a warning.
 const METADATA: [&str; 3] = ["written", "context", "value_bytes"];
 
 /// One object of a file.
@@ -36,7 +36,7 @@ impl<'a> Object<'a> {
         Ok(Self { text, members, options })
     }
 
-    /// The puts that it stands for.
+    /// Converts the object to puts: one for its value, or one for each sibling.
     pub(super) fn items(&self) -> Result<Vec<BatchItem>, String> {
         self.check_meaning()?;
         let key = self.key()?;
@@ -49,7 +49,7 @@ impl<'a> Object<'a> {
         if let Some(siblings) = self.siblings() {
             let siblings = parse::<Vec<Members<'_>>>(siblings).filter(|siblings| !siblings.is_empty());
             let sibling = |members: &Members<'_>| {
-                // The siblings of an HTTP answer have both forms.
+                // The siblings in an HTTP response have both `value` and `value_base64`.
                 let value = match (members.get("value"), members.get("value_base64")) {
                     (_, Some(raw)) => base64(raw.get(), "value")?,
                     (Some(raw), None) => value(raw.get(), "value")?,
@@ -80,18 +80,18 @@ impl<'a> Object<'a> {
         self.members.keys().any(|known| known == name || plain_name(known) == name)
     }
 
-    /// With --key alone, an object that was not made for an import is stored as it is.
+    /// Whether the whole object is stored as the value: with --whole, or with only --key if there is no `value` field.
     fn is_whole(&self) -> bool {
         self.options.whole || self.options.key.is_some() && self.options.value.is_none() && !self.has("value")
     }
 
-    /// The list that an export has instead of a value.
+    /// The `siblings` list, which an export writes instead of `value` for a key with concurrent versions.
     fn siblings(&self) -> Option<&'a str> {
         let is_export = self.options.key.is_none() && self.options.value.is_none() && !self.options.whole;
         self.members.get("siblings").filter(|_| is_export && !self.has("value")).map(|raw| raw.get())
     }
 
-    /// With --key alone, fields with the names `value` and `sort` may be ordinary data.
+    /// Rejects an ambiguous object: with only --key, fields named `value` and `sort` may be ordinary data.
     fn check_meaning(&self) -> Result<(), String> {
         let options = self.options;
         if options.key.is_none() || options.value.is_some() || options.whole {
@@ -159,7 +159,7 @@ fn base64(raw: &str, name: &str) -> Result<Bytes, String> {
     STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("its \"{name}_base64\" is not base64: {error}"))
 }
 
-/// Unix milliseconds.
+/// Parses an expiry time in Unix milliseconds, with or without quotes.
 pub(super) fn expires_ms(raw: &str) -> Result<u64, String> {
     let text = raw.trim().trim_matches('"');
     let wrong =
@@ -171,7 +171,7 @@ fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 
-/// JSON without the white space between its tokens.
+/// Removes the whitespace between JSON tokens.
 fn compact(text: &str) -> Bytes {
     let (mut quoted, mut escaped) = (false, false);
     let stays = |byte: &u8| {

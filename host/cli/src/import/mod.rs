@@ -1,4 +1,4 @@
-//! `import`: keys and values from files as people have them: JSON lines, a JSON array, CSV with any usual separator.
+//! `mks import`: writes keys and values from JSON lines, a JSON array or CSV. The format is detected.
 
 mod columns;
 mod head;
@@ -30,9 +30,9 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Puts that a dry run shows.
+/// The number of puts that a dry run prints.
 const EXAMPLES_MAX: u64 = 3;
-/// Bad lines that are shown one by one; the summary counts all of them.
+/// The maximum number of bad lines that are printed individually. The summary counts all bad lines.
 const SHOWN_MAX: usize = 20;
 
 const FORMATS: &str = r#"The format is recognised by the first characters:
@@ -79,25 +79,25 @@ pub(super) struct ImportArgs {
 /// One object or row of a file.
 #[derive(Debug)]
 struct Entry {
-    /// Where it begins.
+    /// The line on which the entry starts.
     line: u64,
-    /// As it stands in the file.
+    /// The original text of the entry.
     text: Vec<u8>,
-    /// What it says: a put for each version, without the keyspace.
+    /// One put for each version, without the keyspace, or the reason why the entry is invalid.
     items: Result<Vec<BatchItem>, String>,
-    /// Its fields that are not stored.
+    /// The names of the entry's fields that are not stored.
     unused: Vec<String>,
 }
 
 /// A file whose format is known.
 struct Source {
-    /// How it is read, in one line.
+    /// A one-line description of the detected format.
     format: String,
     /// The title row of a table, with its line end. The file of bad lines needs it too.
     title: Vec<u8>,
     /// The columns of a table that are not stored.
     unused: Vec<String>,
-    /// An error ends the file.
+    /// The entries of the file. The import stops at the first error.
     entries: Box<dyn Iterator<Item = anyhow::Result<Entry>> + Send>,
 }
 
@@ -136,15 +136,15 @@ impl Source {
     }
 }
 
-/// An import under way.
+/// The state of a running import.
 struct Import<'a> {
     args: &'a ImportArgs,
     output: &'a Output,
     sender: Sender,
-    /// The file of bad lines, and the title row until it is written there.
+    /// The file for bad lines, and the title row if that has not been written to the file yet.
     bad_lines: Option<(File, Vec<u8>)>,
     bad: u64,
-    /// Puts that a dry run has read.
+    /// The number of puts that a dry run has read.
     read: u64,
     unused: BTreeSet<String>,
 }
@@ -211,7 +211,7 @@ impl Import<'_> {
         Ok(written.context("can't write the file of bad lines")?)
     }
 
-    /// Counts a put of a dry run, and shows the first ones.
+    /// Counts a put of a dry run, and prints the first [`EXAMPLES_MAX`] puts.
     fn show(&mut self, line: u64, item: &BatchItem) {
         self.read += 1;
         let (Some(key), Some(value)) = (&item.key, &item.value) else { return };

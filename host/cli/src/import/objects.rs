@@ -1,4 +1,5 @@
-//! Splits a JSON file into its objects: one a line, or over several lines, or in one array. It holds one at a time.
+//! Splits a JSON file into objects: one per line, spread over several lines, or in an array. Only one object is in
+//! memory at a time.
 
 use super::Entry;
 use super::json::Object;
@@ -8,11 +9,12 @@ use crate::json_lines::LINE_BYTES_MAX;
 use anyhow::{Context as _, bail, ensure};
 use std::io::BufRead as _;
 
-/// An export has all siblings of a key in one line, so the limit of a line holds for each of them.
+/// The start of an export's sibling list. All siblings of a key share a line, so the line limit applies per sibling.
 const SIBLINGS: &[u8] = br#""siblings":[{"#;
-/// That field follows the key, which ends within this number of bytes.
+/// The `siblings` field follows the key, so it is searched for only in this number of leading bytes.
 const KEY_TEXT_BYTES_MAX: usize = 1 << 20;
-/// A read merges the siblings of several owners.
+/// The sibling limit of an exported key. A read merges the siblings of several owners, so it can exceed one owner's
+/// limit.
 const SIBLINGS_MAX: u32 = 16 * mks_logic::replica::SIBLINGS_MAX as u32;
 
 /// The objects of a file.
@@ -21,17 +23,17 @@ pub(super) struct Objects {
     options: Options,
     line: u64,
     in_array: bool,
-    /// See [`LINE_BYTES_MAX`].
+    /// The maximum size of an object: [`LINE_BYTES_MAX`], except in tests.
     pub(super) bytes_max: u64,
 }
 
-/// Where the reader is within one object.
+/// The scanner's state within one object.
 #[derive(Default)]
 struct Nesting {
     depth: u32,
     quoted: bool,
     escaped: bool,
-    /// Objects that have ended within a list of the object.
+    /// The number of completed elements in the object's lists, such as siblings.
     inner: u32,
 }
 
@@ -63,7 +65,7 @@ impl Objects {
         Ok(objects)
     }
 
-    /// How the objects are read.
+    /// Describes the detected format and the fields that are stored.
     pub(super) fn describe(&self) -> String {
         let options = &self.options;
         let value = match (&options.key, &options.value) {
@@ -128,7 +130,8 @@ impl Objects {
                 let ends = match byte {
                     b',' | b']' => self.in_array && is_outside,
                     b'\n' => !self.in_array && nesting.depth == 0,
-                    // Inner objects are indented. So this one is the next line's, and the line before was cut short.
+                    // Nested objects are indented. An unindented brace starts the next object, so the previous line was
+                    // truncated.
                     b'{' => !self.in_array && previous == b'\n',
                     _ => false,
                 };

@@ -1,4 +1,4 @@
-//! What a user can say about a file, where the import would otherwise guess.
+//! The options that override the format detection of `mks import`.
 
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
@@ -35,7 +35,7 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Whether an option is set that only tables have.
+    /// Whether an option is set that applies only to tables.
     pub(super) const fn is_for_table(&self) -> bool {
         self.title_row.is_some() || self.separator.is_some() || self.quotes.is_some()
     }
@@ -57,7 +57,7 @@ impl Options {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TitleRow {
     None,
-    /// Counted from 1.
+    /// The line number of the title row, starting at 1.
     Line(usize),
 }
 

@@ -1,4 +1,4 @@
-//! Reads a file on a thread of its own, so that requests go on while a pipe has nothing to read.
+//! Reads the input on its own thread, so that requests make progress while a pipe blocks.
 
 use super::Entry;
 use std::sync::Arc;
@@ -8,22 +8,23 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of entries that wait for the import, and what an entry counts beside its text.
+/// The maximum size of the entries that are read ahead.
 const AHEAD_BYTES: u32 = 4 << 20;
+/// The overhead that each entry counts towards [`AHEAD_BYTES`], in addition to its text.
 const ENTRY_BYTES: u32 = 256;
-/// How long an entry waits for others that could share its request.
+/// How long an entry waits for more entries to share its request.
 const GATHER: Duration = Duration::from_millis(50);
 
 pub(super) enum Next {
     Entry(anyhow::Result<Entry>),
-    /// No further entry has arrived, so the earlier ones should be written now.
+    /// No further entry has arrived in time, so the buffered entries should be written now.
     Pause,
 }
 
 pub(super) struct ReadAhead {
     entries: mpsc::UnboundedReceiver<(anyhow::Result<Entry>, OwnedSemaphorePermit)>,
     reader: Option<JoinHandle<()>>,
-    /// When the entries since the last pause have waited long enough.
+    /// When to return `Next::Pause` if no further entry arrives.
     pause_at: Option<Instant>,
 }
 
@@ -44,7 +45,7 @@ impl ReadAhead {
         Self { entries: receiver, reader: Some(reader), pause_at: None }
     }
 
-    /// `None`: the file has ended.
+    /// Returns the next entry or pause, or `None` at the end of the file.
     pub(super) async fn next(&mut self) -> Option<Next> {
         let received = match self.pause_at {
             Some(at) => timeout_at(at, self.entries.recv()).await,
@@ -55,7 +56,7 @@ impl ReadAhead {
                 self.pause_at.get_or_insert_with(|| Instant::now() + GATHER);
                 Some(Next::Entry(entry))
             }
-            // A reader that has panicked must not look like the end of the file.
+            // Propagate a panic of the reader thread, which must not be mistaken for the end of the file.
             Ok(None) => self.reader.take()?.join().map_or_else(|panic| std::panic::resume_unwind(panic), |()| None),
             Err(_) => {
                 self.pause_at = None;

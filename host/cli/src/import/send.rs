@@ -1,4 +1,4 @@
-//! Sends what was read: several requests at a time, each one again until it succeeds or can't.
+//! Sends imported puts in concurrent batches, and retries transient errors.
 
 use super::SHOWN_MAX;
 use crate::failure::Failure;
@@ -12,27 +12,28 @@ use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
 
-/// Items and bytes of one request, and requests at the same time.
+/// A batch is sent once it has `ITEMS` items or `BYTES` bytes. Up to `REQUESTS` batches are in flight.
 const ITEMS: usize = 500;
 const BYTES: usize = 1 << 20;
 const REQUESTS: usize = 4;
-/// How often a request is sent, and the pause between two tries, which grows.
+/// The maximum number of attempts for a batch.
 const TRIES: u32 = 12;
+/// The pause after the first failed attempt. It grows linearly with each attempt.
 const AGAIN: Duration = Duration::from_millis(200);
 /// A value that expires within this time may have expired by the clock of a node.
 const CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
-/// What became of the items.
+/// The counts of written, expired and failed puts.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) written: u64,
     pub(super) expired: u64,
     pub(super) failed: u64,
-    /// Line and reason of the first ones that failed.
+    /// The line number and the error of the first failed puts.
     pub(super) failures: Vec<(u64, String)>,
 }
 
-/// One version of a key, and the line that has it.
+/// One version of a key, with its line number in the input.
 struct Put {
     line: u64,
     item: BatchItem,
@@ -49,7 +50,7 @@ pub(super) struct Sender {
     puts: Vec<Put>,
     bytes: usize,
     under_way: FuturesUnordered<LocalBoxFuture<'static, Result<Results, Error>>>,
-    /// Keys that are collected or under way, with their lines.
+    /// The keys that are buffered or in flight, with their line numbers.
     unsettled: HashMap<Option<Key>, u64>,
     pub(super) tally: Tally,
 }
@@ -72,7 +73,7 @@ impl Sender {
         })
     }
 
-    /// Takes what one line says, and waits while enough is under way.
+    /// Buffers the puts of one line. Waits while the maximum number of requests is in flight.
     pub(super) async fn add(&mut self, line: u64, items: Vec<BatchItem>) -> Result<(), Failure> {
         for mut item in items {
             if expires_within(&item, Duration::ZERO) {
@@ -105,6 +106,7 @@ impl Sender {
         Ok(())
     }
 
+    /// Waits for one request in flight, and counts its results.
     async fn settle(&mut self) -> Result<(), Failure> {
         let Some(done) = self.under_way.next().await else { return Ok(()) };
         if done.is_err() && self.tally.written > 0 {
@@ -127,7 +129,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends the rest, and waits for everything.
+    /// Sends the buffered puts, and waits for all requests in flight.
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         self.send().await?;
         while !self.under_way.is_empty() {
@@ -142,7 +144,8 @@ fn expires_within(item: &BatchItem, time: Duration) -> bool {
     item.expires_ms.is_some_and(|at| at > 0 && Duration::from_millis(at) <= then)
 }
 
-/// Writes a batch. One item that is too large or has just expired makes a node refuse all; then they go one by one.
+/// Writes a batch. A node rejects the whole batch if one item is too large or has just expired. The items are then
+/// retried individually.
 async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<Results, Error> {
     let blames_item = |error: &Error, puts: &[Put]| match error.reason() {
         "INVALID" => puts.iter().any(|put| expires_within(&put.item, CLOCK_OFFSET)),
@@ -164,7 +167,7 @@ async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<
     Ok(puts.into_iter().zip(failures).collect())
 }
 
-/// Sends a batch, under one request id however often. Returns for each put why it failed.
+/// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.
 async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> Result<Vec<Option<String>>, Error> {
     let items = puts.iter().map(|put| put.item.clone()).collect();
     let request = BatchRequest { items, options: Some(WriteOptions { request_id: request_id(), ..options.clone() }) };

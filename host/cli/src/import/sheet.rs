@@ -1,4 +1,4 @@
-//! Rows of a table: CSV with commas, semicolons, tabs or bars, as spreadsheets save it.
+//! Reads the rows of a CSV table, separated by commas, semicolons, tabs or vertical bars.
 
 use super::Entry;
 use super::columns::Columns;
@@ -19,16 +19,16 @@ pub(super) struct Rows {
     start: u64,
     reader: Reader<Recorded>,
     separator: u8,
-    /// `None`: quotes enclose cells, but one that may be stray is refused.
+    /// `None`: quotes enclose cells, but a row with a possibly stray quote is rejected.
     quotes: Option<Quotes>,
     columns: Columns,
-    /// The first row, where it is no title.
+    /// The first row, if it is data and has not been returned yet.
     first: Option<Row>,
-    /// The line at which the reader is.
+    /// The reader's current line number.
     line: u64,
 }
 
-/// Keeps what the CSV reader takes, so that each row has its own text and its exact line.
+/// Records the bytes that the CSV reader consumes, to recover the original text and line number of each row.
 struct Recorded {
     input: Raw,
     unused: VecDeque<u8>,
@@ -53,19 +53,19 @@ struct Row {
     line: u64,
     text: Vec<u8>,
     cells: ByteRecord,
-    /// It reaches the end of the file within quotes.
+    /// The file ends inside a quoted cell of this row.
     is_open: bool,
 }
 
 impl Rows {
-    /// `None`: the file has no row.
+    /// Detects the layout of the table. Returns `None` if the file has no rows.
     pub(super) fn new(mut input: Text, is_pipe: bool, options: &Options) -> anyhow::Result<Option<Self>> {
         let Head { skipped, text, separator } = Head::read(&mut input, is_pipe, options)?;
         let first_cell = |line: &[u8]| line.split(|byte| *byte == separator).next().unwrap_or_default().to_vec();
         let later_keys: Vec<_> = text.trim_ascii().split(|byte| *byte == b'\n').skip(1).map(first_cell).collect();
         let is_export = text.starts_with(export_csv::TITLE.as_bytes());
         let quotes = options.quotes.or(is_export.then_some(Quotes::Double));
-        // With a line end behind it, only a row with an open quote reaches the end of the input.
+        // Append a newline, so that only a row with an unclosed quote reaches the end of the input.
         let input = Box::new(Cursor::new(text).chain(input).chain(&b"\n"[..]));
         let reader = ReaderBuilder::new()
             .has_headers(false)
@@ -85,7 +85,7 @@ impl Rows {
         Ok(Some(rows))
     }
 
-    /// How the table is read.
+    /// Describes the detected format and the columns that are stored.
     pub(super) fn describe(&self) -> String {
         let title =
             if self.title.is_empty() { "no title row".into() } else { format!("titles in line {}", self.start) };
@@ -129,7 +129,7 @@ impl Rows {
         Entry { line: row.line, text: row.text, items, unused: Vec::new() }
     }
 
-    /// The CSV reader accepts any quoting, and changes the cells without a word.
+    /// Rejects a row with suspicious quoting. The CSV reader accepts any quoting, and would silently change the cells.
     fn check_quotes(&self, Row { text, is_open, .. }: &Row) -> Result<(), String> {
         let fault = match self.quotes {
             Some(Quotes::None) => return Ok(()),
@@ -143,7 +143,8 @@ impl Rows {
         Err(format!("{fault}. If quotes are part of the values, use --quotes none"))
     }
 
-    /// Whether each line of a row has the cells of a whole row. A comma before a space is prose.
+    /// Whether every line of a multi-line row looks like a complete row, which suggests a stray quote. A separator
+    /// followed by a space suggests prose instead.
     fn swallows_rows(&self, text: &[u8]) -> bool {
         let is_row = |line: &[u8]| line.split(|byte| *byte == self.separator).count() == self.columns.count;
         let is_prose = || !self.columns.spaced && text.windows(2).any(|pair| pair == [self.separator, b' ']);
@@ -160,7 +161,7 @@ impl Iterator for Rows {
     }
 }
 
-/// Whether a quoted cell of a row goes on behind its closing quote.
+/// Whether a quoted cell has text after its closing quote.
 fn has_text_after_quote(row: &[u8], separator: u8) -> bool {
     enum Place {
         CellStart,

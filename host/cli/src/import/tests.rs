@@ -1,4 +1,4 @@
-//! Files as people have them, and the puts that they stand for.
+//! Tests of format detection and parsing, with files as other programs write them.
 
 mod round_trip;
 
@@ -6,7 +6,7 @@ use super::*;
 use clap::Parser;
 use std::io::Cursor;
 
-/// Key, sort key, value and expiry of each put, or the line and the reason.
+/// Parses a file. Returns the key, sort key, value and expiry of each put, or the line number and the error.
 fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
     let entries = match Source::recognise(Box::new(Cursor::new(bytes.to_vec())), false, options) {
         Ok(source) => source.entries,
@@ -33,7 +33,7 @@ fn read(bytes: impl AsRef<[u8]>) -> Vec<Result<String, String>> {
     read_with(bytes.as_ref(), &Options::default())
 }
 
-/// Options as on the command line.
+/// Parses import options from command-line flags.
 fn options(flags: &str) -> Options {
     #[derive(Parser)]
     struct Flags {
@@ -63,7 +63,7 @@ fn json_comes_in_lines_in_an_array_or_over_several_lines() {
 }
 
 #[test]
-fn values_stay_as_they_stand_in_the_file() {
+fn json_values_are_stored_verbatim() {
     let text = r#"{"key": "k", "value": {"n": 1.50, "big": 12345678901234567890, "a": [true, null]}, "expires_ms": 9}
 {"key_base64": "/w==", "value_base64": "YQ=="}
 {"key": "e", "value": ""}
@@ -73,7 +73,7 @@ fn values_stay_as_they_stand_in_the_file() {
 }
 
 #[test]
-fn a_bad_line_is_named_and_those_behind_it_are_read() {
+fn a_bad_line_is_reported_and_later_lines_are_read() {
     let text = "{\"key\": \"a\", \"value\": \"cut\n{\"key\":\"b\",\"value\":2}\n{\"id\":\"c\"}\n{\"key\":\"d\",\"value\":null}\n";
     let all = read(text);
     assert_eq!(all[1], Ok("b/=2".into()));
@@ -98,7 +98,7 @@ fn tables_come_with_any_separator_with_or_without_a_title() {
 }
 
 #[test]
-fn utf_16_is_read_with_and_without_its_mark() {
+fn utf_16_is_read_with_and_without_a_byte_order_mark() {
     for text in ["\u{feff}key\tvalue\r\n名\t1\r\n", "key,value\r\n名,1", "名,1\n", "{\"key\":\"名\",\"value\":1}"] {
         for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
             assert_eq!(read(text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>()), good(&["名/=1"]), "{text}");
@@ -107,7 +107,7 @@ fn utf_16_is_read_with_and_without_its_mark() {
 }
 
 #[test]
-fn gzip_is_unpacked_and_a_cut_one_is_an_error() {
+fn gzip_is_decompressed_and_a_truncated_file_is_an_error() {
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(b"{\"key\":\"a\",\"value\":1}\n").unwrap();
     let packed = packed.finish().unwrap();
@@ -133,20 +133,20 @@ fn columns_and_fields_can_be_chosen() {
 }
 
 #[test]
-fn a_space_behind_each_separator_is_no_part_of_the_cells() {
+fn a_space_after_each_separator_is_stripped() {
     assert_eq!(read("key, value\na, b c\n   \nd,e\n"), good(&["a/=b c", "d/=e"]));
     let error = read("key, value\na, \"b, c\"\n").remove(0).unwrap_err();
     assert!(error.contains("space before a quote"), "{error}");
 }
 
 #[test]
-fn a_sort_key_is_not_taken_for_a_missing_value() {
+fn a_sort_column_is_not_mistaken_for_the_value() {
     let asks = read("key,sort\na,1\n").remove(0).unwrap_err();
     assert!(asks.contains("--value"), "{asks}");
 }
 
 #[test]
-fn another_encoding_is_refused_with_the_way_out() {
+fn an_invalid_encoding_is_rejected_with_a_hint() {
     let error = read(b"key,value\ngr\xfc\xdfe,1\n").remove(0).unwrap_err();
     assert!(error.starts_with("line 2: ") && error.contains("--encoding"), "{error}");
     assert_eq!(read_with(b"key,value\ngr\xfc\xdfe,1\n", &options("--encoding latin1")), good(&["grüße/=1"]));
@@ -163,7 +163,7 @@ fn an_array_on_one_line_is_read_as_it_arrives() {
 }
 
 #[test]
-fn no_part_of_a_file_is_dropped_in_silence() {
+fn no_part_of_a_file_is_dropped_silently() {
     for (text, cause) in [
         ("[{\"key\":\"a\",\"value\":1},\n", "line 2: the file ends before its array"),
         ("[{\"key\":\"a\",\"value\":1}]\n[{\"key\":\"b\",\"value\":2}]", "line 2: text follows"),
@@ -193,7 +193,7 @@ fn a_heading_and_empty_lines_above_the_title_row_are_no_data() {
 }
 
 #[test]
-fn what_is_ambiguous_is_refused_with_the_option_that_reads_it() {
+fn ambiguous_input_is_rejected_with_the_option_that_resolves_it() {
     let lamp = r#"{"sku":"a","name":"Lamp","value":12}"#;
     let desk = r#"{"sku":"b","sort":3}"#;
     for (text, given, needed, puts) in [
@@ -218,7 +218,7 @@ fn what_is_ambiguous_is_refused_with_the_option_that_reads_it() {
 }
 
 #[test]
-fn what_has_one_reading_needs_no_option() {
+fn unambiguous_input_needs_no_option() {
     for (text, puts) in [
         ("ada,one\nbob,sort\n", &["ada/=one", "bob/=sort"][..]),
         ("ada,sort\n", &["ada/=sort"]),
@@ -235,7 +235,7 @@ fn what_has_one_reading_needs_no_option() {
 }
 
 #[test]
-fn the_import_says_how_it_reads_a_file_and_what_it_leaves_out() {
+fn the_import_reports_the_format_and_the_unused_fields() {
     let source = |text: &'static str| Source::recognise(Box::new(text.as_bytes()), false, &Options::default()).unwrap();
     let table = source("Notes\nkey;value;note\n");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Files as programs save them: compressed, with a byte order mark, in UTF-16 or in an older encoding.
+//! Decodes an input file to UTF-8. Handles gzip, byte order marks, UTF-16 and legacy encodings.
 
 use anyhow::{Context as _, bail};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
@@ -6,14 +6,14 @@ use flate2::read::MultiGzDecoder;
 use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// Stands for bytes that are no text in the file's encoding. It is no UTF-8, so its line is reported as bad.
+/// Replaces bytes that are invalid in the file's encoding. This byte is invalid UTF-8, so its line is reported as bad.
 const MALFORMED: u8 = 0xff;
 
-/// What to do about a line with such bytes.
+/// The error for a line with invalid bytes.
 pub(super) const NOT_TEXT: &str =
     "is not valid text. Name the encoding of the file, for example: --encoding windows-1252";
 
-/// First bytes of files that hold no text, and what to do about them.
+/// The magic bytes of unsupported file types, each with advice for the user.
 const NO_TEXT: [(&[u8], &str); 6] = [
     (b"PK\x03\x04", "a ZIP archive or a workbook. Unpack it, or save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "a workbook. Save the sheet as CSV"),
@@ -27,7 +27,7 @@ pub(super) type Raw = Box<dyn Read + Send>;
 /// UTF-8 without a byte order mark.
 pub(super) type Text = BufReader<Raw>;
 
-/// The text of a file, and how it was stored. A byte order mark wins over `encoding`.
+/// Returns a file's decoded text and a description of its encoding. A byte order mark overrides `encoding`.
 pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::Result<(Text, String)> {
     let (mut start, mut rest) = split_start(input).context("can't read the file")?;
     let is_gzip = start.starts_with(&[0x1f, 0x8b]);
@@ -52,7 +52,7 @@ fn buffered(input: Raw) -> Text {
     BufReader::with_capacity(BUFFER_BYTES, input)
 }
 
-/// What has arrived of a file, at least four bytes of it, and the rest.
+/// Reads at least four bytes, unless the file is shorter. Returns the bytes read and the remaining input.
 fn split_start(mut input: Raw) -> io::Result<(Vec<u8>, Raw)> {
     let (mut start, mut length) = (vec![0; BUFFER_BYTES], 0);
     while length < 4 {
@@ -65,10 +65,10 @@ fn split_start(mut input: Raw) -> io::Result<(Vec<u8>, Raw)> {
     Ok((start, input))
 }
 
-/// Recognises UTF-16 without a mark by the first character of the format's syntax: it has a zero byte beside it.
+/// Detects UTF-16 without a byte order mark: the first JSON or CSV syntax character has a zero byte next to it.
 fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
     let is_syntax = |byte: &u8| b"{[,;\t|\r\n".contains(byte);
-    // In UTF-8, the line after the titles may begin with a zero byte.
+    // Check only the first line. In UTF-8, the line after the titles may start with a zero byte.
     let first_line = start.iter().position(|byte| *byte == b'\n').unwrap_or(start.len()).max(2);
     start[..first_line.min(start.len())].chunks_exact(2).find_map(|unit| match unit {
         [byte, 0] if is_syntax(byte) => Some(UTF_16LE),
@@ -77,7 +77,7 @@ fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
     })
 }
 
-/// Converts to UTF-8 while it reads.
+/// A reader that converts its input to UTF-8.
 struct Decoded {
     input: Text,
     decoder: Decoder,

@@ -1,5 +1,6 @@
-//! Plugins in C: bindings made from the contracts, then clang and its linker. No C library: guest-sdk/c has the little
-//! that bindings need, so that nothing asks the node for anything.
+//! Builds plugins in C: generates bindings from the WIT files, then compiles and links with clang.
+//!
+//! There is no libc. guest-sdk/c has the few functions that the bindings need, so the plugin imports no system calls.
 
 use super::AUTHOR;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -11,20 +12,21 @@ use wit_bindgen_core::Files;
 use wit_bindgen_core::wit_parser::{Resolve, WorldId};
 use wit_component::{StringEncoding, embed_component_metadata};
 
-/// The contracts, in a plugin's directory.
+/// The subdirectory of a plugin that holds its WIT files.
 const CONTRACTS: &str = "wit";
-/// Bindings and library. Each build generates them again.
+/// The subdirectory for the bindings and the minimal C library. Each build regenerates it.
 const GENERATED: &str = "gen";
-/// What every plugin in C is linked with.
+/// The minimal C library that every C plugin is linked with.
 const LIBRARY: [(&str, &str); 4] = [
     ("assert.h", include_str!("../../../../guest-sdk/c/assert.h")),
     ("library.c", include_str!("../../../../guest-sdk/c/library.c")),
     ("stdlib.h", include_str!("../../../../guest-sdk/c/stdlib.h")),
     ("string.h", include_str!("../../../../guest-sdk/c/string.h")),
 ];
-/// WebAssembly without a system, small and fast. The stack comes first, so that one that is too deep traps and
-/// overwrites nothing; the memory is large enough from the start that a short call never has to grow it, which takes
-/// longer than the call itself.
+/// The clang flags for freestanding, small and fast WebAssembly.
+///
+/// The stack is placed first, so that an overflow traps instead of overwriting data. The initial memory is large enough
+/// that a short call never has to grow it, which would take longer than the call.
 const FLAGS: [&str; 16] = [
     "--target=wasm32-unknown-unknown",
     "-std=c11",
@@ -44,15 +46,15 @@ const FLAGS: [&str; 16] = [
     "-Wl,--initial-memory=1048576",
 ];
 
-/// Writes the bindings of a plugin's world, and the library, where the compiler looks for them.
+/// Writes the C bindings of a plugin's world and the minimal C library into `gen/`.
 ///
 /// # Errors
-/// When the contracts can't be read, or the plugin includes the header of none of their worlds.
+/// Fails if the WIT files can't be read, or the plugin does not include the header of any world.
 pub(crate) fn bindings(directory: &Path) -> Result<()> {
     generate(directory).map(drop)
 }
 
-/// Generates bindings and library, and returns the files to link with the plugin. The directory may still hold files of
+/// Generates the bindings and the library. Returns the files to link, because `gen/` may also hold stale files of
 /// another world.
 fn generate(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut contracts = Resolve::default();
@@ -94,7 +96,7 @@ fn included(directory: &Path, contracts: &Resolve, worlds: Vec<WorldId>) -> Resu
     })
 }
 
-/// Names in C begin with the interface's name alone, where it is the only one of that name.
+/// Maps each interface to its bare name, which prefixes its C identifiers. Interfaces with ambiguous names are skipped.
 fn short_names(contracts: &Resolve, world: WorldId) -> Vec<(String, String)> {
     let world = &contracts.worlds[world];
     let full = world.imports.keys().chain(world.exports.keys()).map(|key| contracts.name_world_key(key));
@@ -110,7 +112,7 @@ fn short_names(contracts: &Resolve, world: WorldId) -> Vec<(String, String)> {
     names
 }
 
-/// The author's own files, in a fixed order: the same sources are the same component.
+/// The plugin's `.c` files, sorted so that builds are reproducible.
 fn sources(directory: &Path) -> Result<Vec<PathBuf>> {
     let entries = std::fs::read_dir(directory).with_context(|| format!("can't read {}", directory.display()))?;
     let names = entries.flatten().map(|entry| PathBuf::from(entry.file_name()));
@@ -119,18 +121,18 @@ fn sources(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(sources)
 }
 
-/// A core module that carries the types of its world.
+/// Compiles the plugin to a core module that embeds the types of its world.
 pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
     let clang = clang()?;
     let bindings = generate(directory)?;
     let output = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
     let mut compile = Command::new(&clang);
-    // Relative names, so that a path of this machine gets into no component.
+    // Use relative paths, so that no local path ends up in the component.
     compile.current_dir(directory).args(FLAGS).arg("-o").arg(output.path()).args(sources(directory)?).args(bindings);
     let status = compile.stdout(Stdio::null()).status().with_context(|| format!("can't run {}", clang.display()))?;
     ensure!(status.success(), "the plugin does not compile ({status}); see the compiler's errors above");
     let mut module = std::fs::read(output.path()).context("can't read the output of the compiler")?;
-    // Generated bindings say what they import. `mks_print` is in the library.
+    // The generated bindings declare their own imports. `mks_print` is in the library, so declare its import here.
     let mut contract = Resolve::default();
     let package = contract.push_str("author.wit", AUTHOR)?;
     let world = contract.select_world(&[package], None)?;
@@ -138,7 +140,7 @@ pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
     Ok(module)
 }
 
-/// A clang that can compile for WebAssembly and finds a linker for it.
+/// Finds a clang that can compile for WebAssembly and has the linker `wasm-ld`.
 fn clang() -> Result<OsString> {
     let clang = env::var_os("CLANG").unwrap_or_else(|| "clang".into());
     let says = |argument: &str| {
@@ -147,9 +149,9 @@ fn clang() -> Result<OsString> {
     };
     let lacks = match says("--print-targets") {
         None => "clang",
-        // Apple's has none.
+        // Apple's clang lacks the wasm32 target.
         Some(targets) if !targets.contains("wasm32") => "clang's target wasm32",
-        // A bare name is what it says of a program that it does not find.
+        // clang prints the bare name if it can't find the program.
         Some(_) if says("-print-prog-name=wasm-ld").is_none_or(|path| path.trim() == "wasm-ld") => "wasm-ld",
         Some(_) => return Ok(clang),
     };

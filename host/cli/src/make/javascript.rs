@@ -1,4 +1,4 @@
-//! Plugins in JavaScript: jco and the QuickJS engine make them.
+//! Builds plugins in JavaScript with jco, which bundles the QuickJS engine.
 
 use super::{AUTHOR, exact_numbers};
 use anyhow::{Context as _, Result, bail};
@@ -8,20 +8,21 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// What of jco's options makes a component that asks the node for nothing.
+/// The jco options for a component without WASI imports.
 const JCO: [&str; 5] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async", "--out"];
-/// Comes after a plugin in JavaScript. Without it, a node would see neither the message of an error nor large answers.
+/// A wrapper that is appended to the plugin's source. Without it, a node would receive neither error messages nor large
+/// results.
 const AROUND: &str = include_str!("../../templates/around.js.txt");
-/// By this a plugin imports the function that prints.
+/// The interface that a plugin imports to print debug output.
 const PRINTS: &str = "my-key-store:author/debug";
 
-/// A component with the QuickJS engine in it, by jco, which npm installs into the plugin's directory the first time.
+/// Builds a component with jco. On the first build, npm installs jco into the plugin's directory.
 pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let manifest = fs::read_to_string(directory.join("package.json")).context("can't read package.json")?;
     let manifest: serde_json::Value = serde_json::from_str(&manifest).context("package.json is not valid JSON")?;
     let world = manifest.pointer("/config/world").and_then(serde_json::Value::as_str);
     let world = world.context("package.json names no world: add \"config\": { \"world\": \"resolver\" }")?;
-    // The folder may have none, or not the one that package.json asks for.
+    // jco may be missing, or may not be the version that package.json requires.
     if run(directory, "npm", &["ls", "@bytecodealliance/jco", "--depth=0", "--silent"]).is_err() {
         run(directory, "npm", &["install", "--no-fund", "--no-audit"])?;
     }
@@ -48,7 +49,7 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     Ok(component)
 }
 
-/// Runs a tool of Node.js; its words go to stderr, so that stdout stays ours.
+/// Runs a Node.js tool. Its stderr is passed through, and its stdout is captured to keep the stdout of `mks` clean.
 fn run(directory: &Path, tool: &str, arguments: &[&str]) -> Result<()> {
     let output = Command::new(tool).args(arguments).current_dir(directory).stderr(Stdio::inherit()).output();
     let output = output.with_context(|| format!("can't run {tool}: plugins in JavaScript need Node.js 20 or later"))?;
@@ -59,7 +60,8 @@ fn run(directory: &Path, tool: &str, arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The contracts of a plugin, with a world that can print besides.
+/// Copies a plugin's WIT files to a temporary directory, and adds the world `printing`, which imports the debug
+/// interface.
 fn contracts(directory: &Path, world: &str) -> Result<TempDir> {
     let home = tempfile::tempdir().context("can't create a temporary directory")?;
     let there = directory.join("wit");

@@ -1,4 +1,4 @@
-//! `plugin check` and `plugin bench`.
+//! `mks plugin check` tests a plugin against the laws of its world, and `mks plugin bench` measures its calls.
 
 use super::given::Given;
 use super::samples::Samples;
@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Cases between two steps of the progress bar.
+/// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
 /// How long `check` measures each call.
 const QUICK: Duration = Duration::from_millis(100);
@@ -52,7 +52,7 @@ pub(crate) struct BenchArgs {
     given: Given,
 }
 
-/// What a component says of itself.
+/// The kind, name, version and hash of a component.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct About {
     pub(super) kind: &'static str,
@@ -74,14 +74,14 @@ impl About {
     }
 }
 
-/// A component as it is put to the test.
+/// The plugin under test.
 struct Subject {
     plugin: Plugin,
-    /// What an adapter or engine is started with.
+    /// The configuration that an adapter or engine is started with.
     config: AdapterConfig,
-    /// What came of that; `None` where nothing is started.
+    /// The started adapter or engine. `None` for resolvers and data types.
     opened: Option<OpenedAdapter>,
-    /// Values of the author.
+    /// The sample values from `--values` or `--size`.
     samples: Vec<Vec<u8>>,
 }
 
@@ -98,7 +98,7 @@ impl Subject {
         }
         let opened = sandbox.adapter(&AdapterSource::Path(file.to_owned()), &config).map_err(anyhow::Error::from);
         let opened = opened.context("the plugin does not start with the --option and --secret values given here")?;
-        // An engine keeps its options.
+        // Test the engine that was started with the options, not the one that was only inspected.
         let plugin = opened.engine.clone().map_or(plugin, Plugin::Engine);
         if !samples.is_empty() && opened.values.is_none() {
             let what =
@@ -108,7 +108,7 @@ impl Subject {
         Ok(Self { plugin, config, opened: Some(opened), samples })
     }
 
-    /// The adapter, if it sees values: others have no laws and no calls that are worth measuring.
+    /// The adapter, if it transforms values. Other adapters have no laws and no calls worth measuring.
     fn values(&self) -> Option<&ValueAdapter> {
         self.opened.as_ref()?.values.as_deref()
     }
@@ -165,7 +165,7 @@ pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
     output.result(&result, |_| figures_text(&figures))
 }
 
-/// `None` for what has no laws.
+/// Checks the plugin's laws on random histories. Returns `None` if the plugin has no laws.
 fn laws(subject: &Subject, args: &CheckArgs, output: &Output) -> Result<Option<Result<Passed, Box<Broken>>>, Failure> {
     let bar = progress("checking the laws", Some(args.cases.into()));
     let mut all = Passed::default();
@@ -217,7 +217,7 @@ fn measure(subject: &Subject, each: Duration) -> Result<Figures, Failure> {
     figures.map_err(|reason| anyhow!("the plugin failed during the measurement: {reason}").into())
 }
 
-/// What is worth knowing about each kind.
+/// Describes the properties that are specific to the plugin's kind, one line each.
 fn facts(subject: &Subject) -> Vec<String> {
     match &subject.plugin {
         Plugin::Resolver(resolver) => {

@@ -1,4 +1,5 @@
-//! `plugin compare`: one rule in two languages, or before and after a change.
+//! `mks plugin compare`: differential testing of two resolvers, such as ports of one rule or two versions of one
+//! plugin.
 
 use super::samples::Samples;
 use super::{progress, read, sandbox};
@@ -11,7 +12,7 @@ use mks_sandbox::{Plugin, Resolver, Sandbox};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// Cases between two steps of the progress bar.
+/// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
 
 /// `mks plugin compare`

@@ -1,4 +1,5 @@
-//! What an operator gives storage adapters and engines, so that they are tried here as a node would start them.
+//! The options and secrets with which `mks plugin check` and `bench` start a storage adapter or engine, as a node
+//! would.
 
 use crate::failure::Failure;
 use anyhow::Context as _;
@@ -7,10 +8,10 @@ use mks::config::read_key;
 use mks_sandbox::AdapterConfig;
 use std::path::Path;
 
-/// Memory that an adapter plans with, bytes.
+/// The memory budget that is passed to an adapter, in bytes.
 const MEMORY_BUDGET: u64 = 256 << 20;
 
-/// The part of a table in `storage.adapter` that is not the name.
+/// The command-line equivalent of the options and secrets in `storage.adapter`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Given {
     /// An option of a storage adapter or engine, as in the node's configuration; once for each option
@@ -31,10 +32,10 @@ impl Given {
         self.options.is_empty() && self.secrets.is_empty()
     }
 
-    /// What the adapter gets, with the secrets read.
+    /// Builds the adapter's configuration, and reads the secrets from their files.
     pub(super) fn config(&self) -> Result<AdapterConfig, Failure> {
         for (flag, pairs) in self.flags() {
-            // The contract promises it to adapters, and a table of the configuration can't say otherwise.
+            // The WIT contract promises adapters unique names. A TOML table guarantees that, but flags do not.
             if let Some(name) = repeated(pairs) {
                 return Err(Failure::Usage(format!("--{flag} names `{name}` more than once")));
             }
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_handed_on_as_they_are_and_a_line_says_them_again() {
+    fn options_are_passed_unchanged_and_can_be_printed_as_flags() {
         let given = given(&["cache=32 MiB", "label=a=b"], &[]);
         let options = given.config().expect("each name once").options;
         let options: Vec<(&str, &str)> = options.iter().map(|(name, value)| (&name[..], &value[..])).collect();
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_comes_twice_and_a_secret_that_is_not_there_are_refused() {
+    fn a_duplicate_name_and_a_missing_secret_are_rejected() {
         let twice = given(&["cache=1", "workers=2", "cache=3"], &[]).config().expect_err("cache comes twice");
         assert_eq!((twice.exit_code(), twice.to_string().contains("`cache`")), (2, true), "{twice}");
         let missing = given(&[], &["key=/no/such.key"]).config().expect_err("no such file");

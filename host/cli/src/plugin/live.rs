@@ -29,18 +29,18 @@ use tonic::Streaming;
 
 type Admin = AdminClient<Channel>;
 
-/// One piece of an upload.
+/// The size of one chunk of an upload.
 const PIECE_BYTES: usize = 256 << 10;
-/// No component is larger, whatever a node takes: such a file is not even read.
+/// An upper bound on the size of a component, whatever a node's limit is. A larger file is rejected locally.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// A node compiles and checks an upload before it answers. For a plugin in JavaScript that can take half a minute.
 const CHECK_WAIT: Duration = Duration::from_secs(60);
-/// Digits of a hash that name a plugin, at least.
+/// The minimum length of a hash prefix that identifies a plugin.
 const DIGITS_MIN: usize = 8;
-/// Digits of a hash that tables show.
+/// The length of the hash prefix in tables.
 const DIGITS_SHOWN: usize = 12;
 
-/// The part of `mks plugin` that asks a node.
+/// The subcommands of `mks plugin` that call a node.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum LiveCommand {
     /// Upload a component to the cluster, and wait until every node has it
@@ -124,7 +124,7 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
         let request = signed(stream::iter(uploads));
         async move { admin.install_plugin(request).await }
     };
-    // The same code again changes nothing, so that another node may be asked.
+    // Installing the same component again has no effect, so the call may be retried on another node.
     let asked = client.admin_within(Retry::Read, Some(args.wait.max(CHECK_WAIT)), ask).await;
     bar.finish_and_clear();
     let Some(plugin) = armed(asked?, begin + args.wait).await? else {
@@ -166,7 +166,8 @@ fn component(file: &Path) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Follows an installation until it is armed, in quarantine, or the time is up: what was told last.
+/// Follows an installation until the plugin is armed or in quarantine, or the deadline passes. Returns the last
+/// reported state.
 async fn armed(mut steps: Streaming<InstallPluginProgress>, deadline: Instant) -> Result<Option<Plugin>, Failure> {
     let bar = progress("nodes that have it", Some(0));
     let mut last = None;
@@ -182,7 +183,7 @@ async fn armed(mut steps: Streaming<InstallPluginProgress>, deadline: Instant) -
             Err(status) if mks_proto::detail_of(&status).is_some() => {
                 return Err(Failure::Local(anyhow!("{}", status.message())));
             }
-            // The node may be restarting: what was told last is still so.
+            // The node may be restarting. The last reported state is still valid.
             Err(_) => break,
         }
     }
@@ -229,7 +230,7 @@ async fn alter(client: &Client, args: &AlterArgs, output: &Output) -> Result<(),
     output.result(&plugin_json(&plugin), |_| format!("{}: {} (epoch {})", name(&plugin), state(&plugin), altered.epoch))
 }
 
-/// As nodes call the role of a data type.
+/// The value of `Plugin.role` for a data type.
 pub(super) const DATA_TYPE: &str = Role::DataType.name();
 
 /// `name@version`
@@ -274,7 +275,7 @@ fn list_json(all: &ListPluginsResponse) -> Value {
     })
 }
 
-/// The keyspaces that it settles, and those that it shadows.
+/// Lists the keyspaces that use the plugin, and those in which it runs as a shadow.
 fn used(plugin: &Plugin) -> String {
     let shadows = plugin.shadows.iter().map(|shadow| format!("{} (shadow)", shadow.keyspace));
     plugin.keyspaces.iter().cloned().chain(shadows).collect::<Vec<_>>().join(", ")
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_says_who_it_waits_for_and_what_comes_next() {
+    fn an_installation_shows_the_missing_nodes_or_the_next_step() {
         let waiting = installed_text(&plugin(), 1_234);
         assert!(waiting.contains("biggest@1.2.0: 2.0 KiB, waiting for node 3, in 1.2 s"), "{waiting}");
         assert!(!waiting.contains("next:"), "{waiting}");
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quarantine_is_seen_wherever_one_looks() {
+    fn a_quarantine_appears_in_the_list_and_in_the_details() {
         let quarantine = PluginQuarantine { node: 2, reason: "it trapped".into(), since_epoch: 12, ends: true };
         let bad = Plugin { quarantine: Some(quarantine), armed: Some(9), keyspaces: vec!["seats".into()], ..plugin() };
         let all = ListPluginsResponse { plugins: vec![bad.clone()], fingerprint: "f0".into(), node: 1 };
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_node_lacks_is_said() {
+    fn the_details_show_a_missing_or_partly_fetched_plugin() {
         let lacks = |here| show_text(&Plugin { here: Some(here), ..plugin() }, 3);
         let missing = lacks(PluginHere { missing: "its file is gone".into(), ..PluginHere::default() });
         assert!(missing.contains("MISSING: its file is gone"), "{missing}");

@@ -1,4 +1,4 @@
-//! `plugin`: make, build, check and measure plugins on this machine, and install them on a running cluster.
+//! `mks plugin`: creates, builds, checks and measures plugins locally, and installs them on a running cluster.
 
 mod check;
 mod compare;
@@ -32,7 +32,7 @@ pub(super) enum PluginCommand {
     Live(live::LiveCommand),
 }
 
-/// The part of `mks plugin` that asks no node.
+/// The subcommands of `mks plugin` that need no node.
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum LocalCommand {
     /// Create a new plugin that builds and passes its tests
@@ -73,7 +73,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let bytes = make::component(&args.directory)?;
     let (_home, sandbox) = sandbox()?;
-    // What is built must be what a node would take: better to hear it now.
+    // Validate the component as a node would, so that the author sees problems before the upload.
     let plugin = sandbox.inspect("this plugin", &bytes).map_err(anyhow::Error::from)?;
     let about = check::About::of(&plugin, &bytes);
     let file = args.output.clone().unwrap_or_else(|| args.directory.join(format!("{}.wasm", about.name)));
@@ -97,7 +97,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     })
 }
 
-/// Lines of plugins that are shown. A check makes thousands of calls.
+/// The maximum number of debug lines of a plugin that are shown. A check makes thousands of calls.
 const PRINTS_MAX: u32 = 100;
 
 /// Shows what a plugin prints, on stderr.
@@ -110,7 +110,8 @@ fn show_prints() {
     });
 }
 
-/// A sandbox with a node's own limits, in a directory that goes with it.
+/// Creates a sandbox with a node's default limits, in a temporary directory. Keep the directory while the sandbox is in
+/// use.
 pub(crate) fn sandbox() -> Result<(TempDir, Arc<Sandbox>), Failure> {
     let home = tempfile::tempdir().context("can't create a temporary directory")?;
     let options = SandboxOptions { directory: home.path().join("plugins"), ..SandboxOptions::default() };
@@ -118,7 +119,7 @@ pub(crate) fn sandbox() -> Result<(TempDir, Arc<Sandbox>), Failure> {
     Ok((home, sandbox))
 }
 
-/// The component's bytes, and how errors call it.
+/// Reads a component. Returns its name for error messages, and its bytes.
 fn read(sandbox: &Sandbox, file: &Path) -> Result<(String, Vec<u8>), Failure> {
     let bytes = sandbox.read(file).map_err(anyhow::Error::from)?;
     Ok((file.display().to_string(), bytes))

@@ -1,7 +1,7 @@
-//! `plugin new`: a crate that builds and whose tests pass, from an empty folder.
+//! `mks plugin new`: scaffolds a plugin that builds and passes its tests.
 //!
-//! The SDK and the contracts come with this binary and are laid beside the crate, so that nobody needs a checkout of
-//! my-key-store, and the plugin is built against exactly what a node of this version speaks.
+//! The SDK and the WIT files are embedded in this binary, and copied into the new directory. Authors therefore need no
+//! checkout of my-key-store, and the plugin is built against exactly the interfaces of this release.
 
 use crate::failure::Failure;
 use crate::make;
@@ -57,14 +57,14 @@ enum Lang {
     Python,
 }
 
-/// A file of the repository, at the same place below `sdk` in a new crate.
+/// Embeds files of the repository with their paths. A new crate gets them under the same paths in `sdk/`.
 macro_rules! sdk {
     ($($path:literal),* $(,)?) => {
         &[$(($path, include_str!(concat!("../../../../", $path)))),*]
     };
 }
 
-/// Everything that the guest SDK is made of. A test compares this with what is there.
+/// All files of the plugin SDK. A test compares this list with the repository.
 const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/Cargo.toml",
     "guest-sdk/src/adapter.rs",
@@ -110,7 +110,7 @@ const SDK: &[(&str, &str)] = sdk![
 ];
 /// The workspace that the SDK's crates inherit from.
 const WORKSPACE: &str = include_str!("../../../../Cargo.toml");
-/// What of the workspace's `[workspace.dependencies]` the SDK uses.
+/// The start of the only line in `[workspace.dependencies]` that the SDK needs.
 const DEPENDENCY: &str = "wit-bindgen =";
 
 /// Why there is no template for Python; measured with componentize-py 0.25 and its `--stub-wasi`.
@@ -141,7 +141,7 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
     };
     write(&directory, &files)?;
     if matches!(args.lang, Lang::C) {
-        // An editor wants the headers before the first build.
+        // Generate the headers now, so that an editor finds them before the first build.
         make::c_bindings(&directory)?;
     }
     let shown = directory.display().to_string();
@@ -203,14 +203,15 @@ fn c(name: &str) -> Vec<(String, String)> {
     files
 }
 
-/// The contracts of resolvers, as tools of other languages look for them.
+/// The WIT files for resolvers, in the directory layout that the tools of other languages expect.
 fn contracts() -> impl Iterator<Item = (String, String)> {
     let contract = |file: &str| SDK.iter().find(|(path, _)| path.ends_with(file)).map(|(_, text)| (*text).to_owned());
     let contracts = [("wit/resolver.wit", "/resolver.wit"), ("wit/deps/common/common.wit", "/common.wit")];
     contracts.into_iter().filter_map(move |(path, file)| Some((path.to_owned(), contract(file)?)))
 }
 
-/// The workspace of the SDK alone: the package's table, and what its crates depend on.
+/// Renders a workspace manifest for only the SDK, with the package settings, lints and dependencies that its crates
+/// inherit.
 fn workspace() -> String {
     let tables = ["[workspace.package]", "[workspace.lints.rust]"];
     let mut text =
@@ -235,7 +236,7 @@ fn workspace() -> String {
     text
 }
 
-/// Writes into a directory that is empty or not there.
+/// Writes `files` into a directory that must be empty or absent.
 fn write(directory: &Path, files: &[(String, String)]) -> anyhow::Result<()> {
     let shown = directory.display();
     let taken = std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_sdk_comes_with_the_binary() {
+    fn the_whole_sdk_is_embedded_in_the_binary() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("two levels below the root");
         let mut there = BTreeSet::from(["guest-sdk/Cargo.toml".to_owned(), "guest-sdk/laws/Cargo.toml".to_owned()]);
         ["guest-sdk/src", "guest-sdk/laws/src", "proto/plugin"]
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sdks_workspace_says_all_that_its_crates_inherit() {
+    fn the_sdk_workspace_defines_all_that_its_crates_inherit() {
         let parsed: toml::Table = workspace().parse().expect("TOML");
         let workspace = &parsed["workspace"];
         let bindgen = &workspace["dependencies"]["wit-bindgen"];
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_those_that_a_node_takes_and_cargo_too() {
+    fn a_name_must_be_valid_for_both_a_node_and_cargo() {
         for name in ["a", "longest", "cart-2", "x1"] {
             assert!(is_name(name), "{name}");
         }
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_holds_something_is_left_alone() {
+    fn a_non_empty_directory_is_not_changed() {
         let home = tempfile::tempdir().expect("a directory");
         std::fs::write(home.path().join("mine"), "mine").expect("writable");
         let error = write(home.path(), &files("x", World::Resolver)).expect_err("not empty");

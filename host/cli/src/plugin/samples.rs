@@ -1,4 +1,4 @@
-//! Values of the author, with which `plugin check` and `plugin bench` try a plugin.
+//! Loads or generates the sample values with which `mks plugin check` and `mks plugin bench` test a plugin.
 
 use crate::failure::Failure;
 use crate::json_lines;
@@ -9,25 +9,25 @@ use mks_sandbox::check::Random;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
-/// Most bytes of all values together.
+/// The maximum total size of the values.
 const BYTES_MAX: usize = 256 << 20;
-/// Values that `--size` makes.
+/// The number of values that `--size` generates.
 const MADE: u64 = 8;
 
-/// Where the values come from; without both, the check makes small ones.
+/// The source of the sample values. With neither option, the check generates small values.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Samples {
     /// Values to test with, or operations of a data type: JSON lines as for `mks batch`, or a folder with one in each
     /// file
     #[arg(long, value_name = "PATH")]
     values: Option<PathBuf>,
-    /// Tests with random values of this size: 2000, 64KB, 1MB
+    /// Test with random values of this size: 2000, 64KB, 1MB
     #[arg(long, value_name = "SIZE", value_parser = units::size, conflicts_with = "values")]
     size: Option<usize>,
 }
 
 impl Samples {
-    /// The values; none if the author has none.
+    /// Reads or generates the values. Returns an empty list if neither option is set.
     pub(super) fn read(&self) -> Result<Vec<Vec<u8>>, Failure> {
         if let Some(bytes) = self.size {
             return Ok((1..=MADE).map(|seed| text(seed, bytes)).collect());
@@ -48,7 +48,7 @@ impl Samples {
     }
 }
 
-/// Letters and digits.
+/// Generates `bytes` random letters and digits.
 fn text(seed: u64, bytes: usize) -> Vec<u8> {
     const LETTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut random = Random::new(seed);
@@ -60,7 +60,7 @@ fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let is_hidden = |file: &Path| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
     let files = entries.into_iter().map(|entry| entry.path()).filter(|file| file.is_file() && !is_hidden(file));
     let mut files: Vec<PathBuf> = files.collect();
-    // The order of a folder differs between machines, and a seed must mean the same values.
+    // The order of directory entries differs between machines, but a seed must always select the same values.
     files.sort();
     let mut values = Vec::new();
     let mut room = BYTES_MAX;
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_from_lines_as_people_save_them() {
+    fn values_are_read_from_json_lines_with_bom_crlf_and_blank_lines() {
         let home = tempfile::tempdir().expect("a directory");
         let file = home.path().join("values.jsonl");
         let lines =
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn values_of_a_size_differ_and_are_the_same_each_time() {
+    fn generated_values_are_distinct_and_deterministic() {
         let made = Samples { values: None, size: Some(1_000) };
         let values = made.read().expect("values");
         assert!(values.iter().all(|value| value.len() == 1_000) && values[0] != values[1]);

@@ -1,4 +1,5 @@
-//! `plugin shadow`: what a plugin would have made of conflicts that another one settled.
+//! `mks plugin shadow`: runs a plugin as a shadow of a keyspace's current plugin, and formats where their results
+//! differ.
 
 use super::live::{DATA_TYPE, name, plugin_json};
 use crate::failure::Failure;
@@ -83,7 +84,7 @@ fn sample_json(sample: &ShadowSample) -> Value {
     })
 }
 
-/// Lines about it, and about each sample, the newest first. `typed`: the plugin is a data type.
+/// Formats a shadow's counters and samples as lines, newest sample first. `typed` is true if the plugin is a data type.
 pub(super) fn lines(shadow: &PluginShadow, plugin: &str, typed: bool, node: u64) -> Vec<String> {
     let PluginShadow { keyspace, beside, conflicts, differs, failures, dropped, .. } = shadow;
     let rests = if shadow.runs { "" } else { "; paused, as one of the two is in quarantine" };
@@ -123,7 +124,7 @@ pub(super) fn lines(shadow: &PluginShadow, plugin: &str, typed: bool, node: u64)
 fn version_line(version: &ShadowVersion, beside: &str, plugin: &str) -> String {
     let ShadowVersion { node, incarnation, counter, written, size, digest, .. } = version;
     let what = if version.tombstone { "delete".to_owned() } else { format!("{size} bytes, hash {digest:016x}") };
-    // The low 16 bits of a hybrid clock count within a millisecond.
+    // The low 16 bits of an HLC timestamp are its counter, and the rest are milliseconds.
     let when = units::moment(written >> 16);
     let kept = match (version.kept, version.shadow_keeps) {
         (true, true) => format!("kept by {beside} and {plugin}"),
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_shows_who_keeps_what() {
+    fn a_sample_shows_which_resolver_keeps_each_version() {
         let version = |node, size, kept| ShadowVersion { node, size, kept, shadow_keeps: !kept, ..Default::default() };
         let sample = ShadowSample {
             at_ms: 1_000,

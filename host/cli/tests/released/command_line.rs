@@ -1,4 +1,4 @@
-//! `mks`: its commands, what each of them takes, and what a missing argument means.
+//! Lists the public surface of the command line: commands, arguments and defaults.
 
 use super::Lines;
 use clap::{Arg, Command, CommandFactory as _};
@@ -14,11 +14,11 @@ pub(super) fn lines() -> Lines {
 fn command(path: &str, command: &Command, lines: &mut Lines) {
     lines.insert(path.to_owned());
     let is_root = path == "mks";
-    // Options of every command are lines of the first one.
+    // List global options only once, under the root command.
     let known = |arg: &&Arg| !arg.is_hide_set() && (is_root || !arg.is_global_set());
     let own: Vec<&Arg> = command.get_arguments().filter(known).collect();
     own.iter().for_each(|arg| argument(path, arg, lines));
-    // An argument that became necessary breaks every script that lacks it.
+    // An argument that becomes required breaks every script that omits it.
     let needed: Vec<&str> = own.iter().filter(|arg| arg.is_required_set()).map(|arg| arg.get_id().as_str()).collect();
     lines.insert(format!("{path}, needs: {}", if needed.is_empty() { "nothing".into() } else { needed.join(" ") }));
     for alias in command.get_all_aliases() {
@@ -35,7 +35,7 @@ fn argument(path: &str, arg: &Arg, lines: &mut Lines) {
         (Some(long), _) if takes => format!("{path} --{long} VALUE"),
         (Some(long), _) => format!("{path} --{long}"),
         (None, Some(index)) => format!("{path}, argument {index} is {}", arg.get_id()),
-        (None, None) => panic!("{path}: {} has neither a name nor a place", arg.get_id()),
+        (None, None) => panic!("{path}: {} has neither a name nor a position", arg.get_id()),
     };
     for short in arg.get_short_and_visible_aliases().unwrap_or_default() {
         lines.insert(format!("{name}, or -{short}"));

@@ -1,5 +1,5 @@
-//! gRPC for clients: messages, fields with number and type, values of enums, methods. What nodes say to each other is
-//! replayed in [`super::wire`].
+//! Lists the public gRPC surface: messages, fields with their number and type, enum values and methods. The protocol
+//! between nodes is tested in [`super::wire`].
 
 use super::Lines;
 use prost::Message as _;
@@ -37,7 +37,7 @@ pub(super) fn lines() -> Lines {
     lines
 }
 
-/// Names in descriptors begin with a dot.
+/// Strips the leading dot from a type name in a descriptor.
 fn short(name: &str) -> &str {
     name.trim_start_matches('.')
 }
@@ -54,7 +54,7 @@ fn message(scope: &str, kind: &DescriptorProto, lines: &mut Lines) {
     assert!(kind.enum_type.is_empty(), "{name} has an enum of its own, which this test does not see");
 }
 
-/// The type of a field, and how often it may be there.
+/// Describes a field's type and cardinality.
 fn field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let kind = match field.r#type() {
         Type::Message | Type::Enum => short(field.type_name()).to_owned(),

@@ -1,7 +1,8 @@
-//! Calls and rows of the epoch log of a release: new nodes read them, and write what nodes of the release read.
+//! Replays the recorded Raft calls and stored log entries of each release. The current code must decode them, and
+//! encode them so that the release can still decode them.
 //!
-//! postcard has neither names nor numbers of fields: a reader takes what it knows from the front and ignores the rest.
-//! So a later form has to begin with the bytes of the earlier one.
+//! postcard has no field names or numbers: a decoder reads the fields it knows and ignores trailing bytes. A newer
+//! encoding must therefore start with the bytes of the older one.
 
 use super::wire::{bytes, lines, recorded};
 use mks::epoch_log::storage::{LogStore, Machine, TypeConfig};
@@ -20,13 +21,13 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What new fields may add to the end of a state.
+/// The maximum number of bytes that new fields may append to an encoded state.
 const ADDED_BYTES_MAX: usize = 64;
 
-/// A message between members: cluster, receiver, message.
+/// The envelope of a message between members: cluster id, receiver, message.
 type Sealed<T> = (u128, NodeId, T);
 
-/// A stored state begins with its format byte. From level 1 on, the level follows.
+/// The header size of a stored state: a format byte, followed by the feature level if that is 1 or higher.
 fn header_bytes(level: u32) -> usize {
     1 + if level == 0 { 0 } else { postcard::to_stdvec(&level).unwrap().len() }
 }
@@ -39,7 +40,7 @@ fn same<T: Serialize + DeserializeOwned>(old: &[u8]) {
 }
 
 #[test]
-fn calls_of_a_release_are_read_and_written_as_it_reads_them() {
+fn raft_calls_stay_compatible_with_each_release() {
     for text in recorded() {
         let mut kinds = BTreeSet::new();
         for line in lines(&text, "control") {
@@ -70,7 +71,7 @@ fn calls_of_a_release_are_read_and_written_as_it_reads_them() {
 }
 
 #[tokio::test]
-async fn the_log_and_the_state_of_a_release_are_read_and_written_as_it_reads_them() {
+async fn the_stored_log_and_state_stay_compatible_with_each_release() {
     for text in recorded() {
         let store: Arc<dyn Store> =
             mks_store::open(&Options { engine: Engine::Memory, ..Options::default() }).expect("memory is there");
@@ -94,8 +95,8 @@ async fn the_log_and_the_state_of_a_release_are_read_and_written_as_it_reads_the
         let mut machine = Machine::open(store).await.unwrap();
         let state = Arc::clone(&machine.watch().borrow());
         assert!(state.ring.is_some() && state.members.len() == 4, "{state:?}");
-        // The state is the last thing in the stored image, and all of a snapshot.
-        let (_, image) = rows.iter().find(|(key, _)| key == b"m").expect("the state lies under `m`");
+        // The encoded state is the end of the stored image, and the whole body of a snapshot.
+        let (_, image) = rows.iter().find(|(key, _)| key == b"m").expect("the state is stored under `m`");
         let snapshot = machine.build_snapshot().await.unwrap().snapshot.into_inner();
         let (header, written) = snapshot.split_at(header_bytes(state.level));
         let is_read = (0..=ADDED_BYTES_MAX).any(|added| image.ends_with(&written[..written.len() - added]));

@@ -1,4 +1,4 @@
-//! The reason of each error with its gRPC code, and how `mks` ends because of it.
+//! Lists each error reason with its gRPC code and the exit code of `mks`.
 
 use super::Lines;
 use mks::fault::{Fault, Reason};
@@ -11,7 +11,7 @@ pub(super) fn lines() -> Lines {
         let failure = Failure::refused(Fault::new(reason, "").into());
         lines.insert(format!("{}: gRPC {:?}, mks exits with {}", reason.word(), reason.code(), failure.exit_code()));
     }
-    // What `mks` finds out by itself.
+    // The failures that `mks` detects itself.
     for (what, failure) in [
         ("a command line that makes no sense", Failure::Usage(String::new())),
         ("an absent key", Failure::NotFound),

@@ -1,5 +1,5 @@
-//! What Prometheus reads from any node: names, kinds and labels. Figures that need a running store are in the
-//! recorded answers of a whole cluster.
+//! Lists the names, types and labels of the Prometheus metrics of every node. Metrics that need a running store are
+//! covered by the recorded responses of a whole cluster.
 
 use super::Lines;
 use mks::metrics::Metrics;
@@ -9,7 +9,8 @@ pub(super) fn lines() -> Lines {
     page.lines().filter_map(promise).collect()
 }
 
-/// `# TYPE name kind`, or a sample without its value. Bounds of histograms may change.
+/// Extracts the stable part of a metrics line: a metric's type, or a sample without its value. Histogram bounds may
+/// change, so they are skipped.
 fn promise(line: &str) -> Option<String> {
     if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
         return Some(format!("{name} is of the type {kind}"));

@@ -1,9 +1,10 @@
-//! What users of a release build on is still there: contracts, flags, settings, codes and names.
+//! Checks that the public surface of each release still exists: protocols, flags, settings, error codes and metrics.
 //!
-//! `tests/released/RELEASE/surface/` has a file for each kind, and a line for each promise. A test fails when the
-//! present code lacks one of these lines. New promises need no line: the next release writes its own files.
+//! `tests/released/RELEASE/surface/` has a file for each kind of surface, with one promise per line. The test fails if
+//! the current code no longer produces one of these lines. Additions need no line, because the next release writes its
+//! own files.
 //!
-//! To give up a promise, delete its line in the commit that breaks it, and say in CHANGELOG.md what users must do.
+//! To break a promise, delete its line in the same commit, and explain in CHANGELOG.md what users must do.
 
 mod command_line;
 mod contracts;
@@ -18,10 +19,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// One promise a line.
+/// The promises of one kind of surface, one per line.
 type Lines = BTreeSet<String>;
 
-/// The name of a file, and how the present code makes its lines.
+/// The name of a surface file, and the function that produces its lines from the current code.
 type Kind = (&'static str, fn() -> Lines);
 
 const KINDS: [Kind; 6] = [
@@ -32,14 +33,14 @@ const KINDS: [Kind; 6] = [
     ("plugins", plugins::lines),
     ("settings", settings::lines),
 ];
-/// Where [`write_the_surface`] writes.
+/// The environment variable that names the output directory of [`write_the_surface`].
 const OUT: &str = "MKS_SURFACE_OUT";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The directory of each release that left one.
+/// The directories of all releases that have a recorded surface.
 fn releases() -> Vec<PathBuf> {
     let all = fs::read_dir(root().join("tests/released")).unwrap();
     all.map(|entry| entry.unwrap().path()).filter(|path| path.join("surface").is_dir()).collect()
@@ -52,7 +53,7 @@ fn what_a_release_promised_is_still_true() {
         let present = lines();
         for release in releases() {
             let path = release.join("surface").join(kind).with_extension("txt");
-            // A release that came before this kind of promise has no such file.
+            // An older release may have no file for this kind of surface.
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
                 count += 1;

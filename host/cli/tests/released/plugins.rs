@@ -1,4 +1,5 @@
-//! Contracts of plugins. A version of a contract never changes: a component that was built for it has to load.
+//! Lists the WIT interfaces of plugins. A released version must never change, so that components built for it still
+//! load.
 
 use super::{Lines, root};
 use std::fs;
@@ -13,7 +14,7 @@ pub(super) fn lines() -> Lines {
     lines
 }
 
-/// The lines of one file: each item of an interface or a world, and how many there are.
+/// Adds the lines for one WIT file: each item of an interface or world, and the number of items.
 fn contract(text: &str, lines: &mut Lines) {
     let code = text.lines().map(|line| line.split("//").next().unwrap_or_default()).collect::<Vec<_>>().join(" ");
     let code = code.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -26,7 +27,7 @@ fn contract(text: &str, lines: &mut Lines) {
     }
 }
 
-/// Splits at the ends of statements and blocks that lie in no other block.
+/// Splits WIT source into its top-level statements and blocks.
 fn items(code: &str) -> Vec<&str> {
     let (mut items, mut depth, mut start) = (Vec::new(), 0, 0);
     for (at, sign) in code.char_indices() {
@@ -47,7 +48,7 @@ fn items(code: &str) -> Vec<&str> {
 }
 
 #[test]
-fn items_are_told_apart_by_their_braces() {
+fn items_are_split_at_top_level_braces_and_semicolons() {
     let found = items("use a.{b, c}; record d { e: u8, } f: func(g: list<u8>) -> u8; ");
     assert_eq!(found, ["use a.{b, c};", "record d { e: u8, }", "f: func(g: list<u8>) -> u8;"]);
 }

@@ -1,18 +1,18 @@
-//! The config: every setting, its default, and the words that it takes.
+//! Lists every configuration setting with its default and its allowed values.
 
 use super::Lines;
 use mks::config::{Config, EXAMPLE, RENAMED};
 use toml::{Table, Value};
 
-/// These must be set: what the example has is no default.
+/// Required settings, whose values in the example file are not defaults.
 const EXAMPLES: [&str; 2] = ["node.id", "node.data_dir"];
-/// Words of an earlier release, and those that mean the same now.
+/// Renamed values of settings: the setting, the value in an earlier release, and its current name.
 const RENAMED_WORDS: [(&str, &str, &str); 1] = [("log.format", "people", "text")];
 
 pub(super) fn lines() -> Lines {
     let mut lines = Lines::new();
     let defaults: Table = EXAMPLE.parse().unwrap();
-    // Settings without a default stand behind a `#`.
+    // Settings without a default are commented out with `#`.
     let shown = |line: &'static str| line.strip_prefix('#').filter(|rest| !rest.starts_with(' ')).unwrap_or(line);
     let all: Table = EXAMPLE.lines().map(shown).collect::<Vec<_>>().join("\n").parse().unwrap();
     for (section, fields) in &all {
@@ -45,7 +45,7 @@ fn with_word(section: &str, field: &str, word: &str) -> Result<Config, toml::de:
     Table::from_iter([(section.to_owned(), Value::Table(inner))]).try_into()
 }
 
-/// The words that a setting takes, where it takes only some: the reader names them when it gets another one.
+/// The allowed values of an enum setting, taken from serde's error for an unknown variant. Empty for other settings.
 fn words(section: &str, field: &str) -> Vec<String> {
     let Err(error) = with_word(section, field, "?") else { return Vec::new() };
     let message = error.message();

@@ -1,7 +1,8 @@
-//! What nodes of a release say to each other: new nodes understand it, and say the same in the same bytes.
+//! Replays the recorded peer messages of each release. The current code must decode them, and encode them to the same
+//! bytes.
 //!
-//! `tests/released/RELEASE/wire.txt` has the shortest message of each shape that a recorder saw between the nodes of a
-//! cluster under load. The calls and rows of the epoch log in it are replayed in [`super::epoch_log`].
+//! `tests/released/RELEASE/wire.txt` has the shortest message of each shape that was recorded in a cluster under load.
+//! Its Raft calls and log entries are replayed in [`super::epoch_log`].
 
 use super::releases;
 use mks::gossip::seal::Opener;
@@ -13,7 +14,7 @@ use prost::Message as _;
 use std::collections::BTreeSet;
 use std::fs;
 
-/// The lines of each release.
+/// The content of `wire.txt` for each release.
 pub(super) fn recorded() -> Vec<String> {
     let texts: Vec<_> =
         releases().iter().filter_map(|release| fs::read_to_string(release.join("wire.txt")).ok()).collect();
@@ -25,13 +26,13 @@ pub(super) fn bytes(hex: &str) -> Vec<u8> {
     hex.as_bytes().chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 
-/// What follows a word at the beginning of a line.
+/// The lines that start with the word `kind`, without that word.
 pub(super) fn lines<'a>(text: &'a str, kind: &'a str) -> impl Iterator<Item = &'a str> {
     text.lines().filter_map(move |line| line.strip_prefix(kind)?.strip_prefix(' '))
 }
 
 #[test]
-fn messages_of_a_release_are_understood_and_written_in_the_same_bytes() {
+fn peer_messages_of_each_release_round_trip_to_the_same_bytes() {
     for text in recorded() {
         let mut kinds = BTreeSet::new();
         for hex in lines(&text, "message") {
@@ -48,18 +49,18 @@ fn messages_of_a_release_are_understood_and_written_in_the_same_bytes() {
 }
 
 #[test]
-fn gossip_of_a_release_is_opened() {
+fn gossip_of_each_release_is_accepted() {
     for text in recorded() {
         let key: [u8; 32] = bytes(lines(&text, "key").next().unwrap()).try_into().unwrap();
         let cluster = u128::from_str_radix(lines(&text, "cluster").next().unwrap(), 16).unwrap();
         let mut senders = BTreeSet::new();
         for hex in lines(&text, "gossip") {
             let mut datagram = bytes(hex);
-            // One for each: they are in no order, and an opener refuses what is old.
+            // Use a new verifier for each datagram, because they are unordered and replay protection rejects old ones.
             let mut opener = Opener::new(&ClusterKeys::from(key), NodeId(99), cluster);
             let opened = opener.open(&mut datagram).unwrap_or_else(|reason| panic!("{reason:?}: {hex}"));
             senders.insert(opened.from);
         }
-        assert!(senders.len() >= 3, "only {senders:?} spoke");
+        assert!(senders.len() >= 3, "only {senders:?} sent gossip");
     }
 }

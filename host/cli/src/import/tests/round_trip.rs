@@ -15,7 +15,7 @@ use std::io::Cursor;
 /// Key, sort key, value and expiry.
 type Put = (Vec<u8>, Vec<u8>, Vec<u8>, u64);
 
-/// Pieces that mean something to a format, to a spreadsheet, or to the guesses of the import.
+/// Strings that are special to a file format, to a spreadsheet, or to format detection.
 const PIECES: [&str; 24] = [
     ",", ";", "\t", "|", "\"", "'", "\\", "\n", "\r", " ", "\0", "{", "}", "[", "]", "=", "+", "-1", "key", "value",
     "base64", "sep=", "\u{feff}", "名",
@@ -59,7 +59,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_keyspace_comes_back_as_it_was(
+    fn export_then_import_preserves_all_keys_and_values(
         keys in vec((bytes(1), bytes(0), vec((bytes(0), prop_oneof![Just(0), any::<u64>()]), 1..4)), 0..16),
         is_pipe: bool,
     ) {
@@ -77,8 +77,8 @@ proptest! {
 }
 
 #[test]
-fn the_limits_of_the_reader_follow_from_the_worst_value() {
-    // The length of a line is linear in that of its value.
+fn the_size_limits_admit_the_worst_case_value() {
+    // The length of a line is linear in the length of its value.
     let longest = |export: fn(&[Item]) -> Vec<u8>, byte: u8| {
         let key = vec![byte; 64 << 10];
         let length = |bytes: usize| export(&[item(&key, &key, [(vec![byte; bytes], u64::MAX)])]).len() as u64;
@@ -93,7 +93,7 @@ fn the_limits_of_the_reader_follow_from_the_worst_value() {
 }
 
 #[test]
-fn the_limit_of_a_line_holds_for_each_sibling() {
+fn the_line_limit_applies_per_sibling() {
     let read = |line: Vec<u8>| {
         let (input, _) = text::open(Box::new(Cursor::new(line)), None).unwrap();
         let mut objects = Objects::new(input, Options::default()).unwrap();
