@@ -1,4 +1,4 @@
-//! `--against`: the same load on other stores.
+//! `--against`: runs the same load on other stores, for comparison.
 
 use crate::args::{BenchArgs, Link, Other};
 use crate::report::Comparison;
@@ -8,7 +8,7 @@ use crate::workers::Target;
 use anyhow::anyhow;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The stores that were asked for, each once, with their versions. A missing one fails before anything is measured.
+/// Returns each requested store once, with its version. Fails if a store is not installed, before anything is measured.
 pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(Other, String)>> {
     let mut stores = args.against.clone();
     stores.sort_unstable();

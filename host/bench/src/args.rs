@@ -1,4 +1,4 @@
-//! What a benchmark can be told.
+//! The command-line options of `mks bench`.
 
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, ValueEnum};
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 const NOTES: &str = "\
 Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not
-from when it was sent. So a stalled node shows in the figures although the client waits for it.
+from when it was sent. So a stalled node shows in the latencies although the client waits for it.
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
 It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
 --against starts three processes of each other store on this machine, sends them the same load, and removes them again.
@@ -86,7 +86,7 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
-    /// What clap can't see: each is fine, together they are not.
+    /// Rejects invalid values and combinations that clap can't detect.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.duration < Duration::from_millis(100) {
             return Err("--duration is less than 100ms, too short for a measurement".to_owned());
@@ -141,7 +141,7 @@ pub(super) enum ServerPids {
     These(Vec<u32>),
 }
 
-/// How the generator talks to nodes.
+/// How the load generator sends operations to the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Link {
@@ -162,7 +162,7 @@ pub(super) enum Other {
     Redis,
 }
 
-/// Which keys are asked for.
+/// The distribution from which keys are drawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Distribution {

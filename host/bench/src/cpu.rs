@@ -1,4 +1,4 @@
-//! Who spent how much CPU, from `/proc`: the nodes, ourselves, and everybody else on the machine.
+//! Measures CPU time from `/proc`: of the nodes, of the load generator, and of all other processes on the machine.
 
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -12,13 +12,12 @@ const TICK_US: u64 = 10_000;
 /// A node on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
-    /// Its process id.
     pub(super) pid: u32,
-    /// Where it listens, if that is how it was found.
+    /// The listen address by which the process was found. Empty if the process was given by its id.
     pub(super) address: String,
 }
 
-/// CPU time so far, microseconds.
+/// The cumulative CPU times at one moment, in microseconds.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     servers: Vec<Option<u64>>,
@@ -27,7 +26,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Now. What can't be read (a node that died) is `None` and stays so.
+    /// Reads the current CPU times. A server that can't be read, such as a node that has died, gets `None`.
     pub(super) fn take(servers: &[Process]) -> Self {
         Self {
             servers: servers.iter().map(|server| process_us(&server.pid.to_string())).collect(),
@@ -36,7 +35,7 @@ impl Sample {
         }
     }
 
-    /// What was spent between two samples that lie `elapsed` apart.
+    /// The CPU time that was spent since the sample `earlier`, which was taken `elapsed` ago.
     pub(super) fn since(&self, earlier: &Self, elapsed: Duration) -> Spent {
         let pairs = self.servers.iter().zip(&earlier.servers);
         let servers: Vec<_> = pairs.map(|(now, then)| Some((*now)?.saturating_sub((*then)?))).collect();
@@ -50,22 +49,22 @@ impl Sample {
 /// CPU time of an interval, microseconds.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Spent {
-    /// One per node, in the order of the sample; `None`: it could not be read both times.
+    /// One entry for each node, in the order of the sample. `None` if either sample lacks the node.
     pub(super) servers: Vec<Option<u64>>,
-    /// Ours.
+    /// The CPU time of the load generator.
     pub(super) client: u64,
-    /// Cores busy with anything else: above 0.2 the figures are not worth much.
+    /// The average number of cores that other processes kept busy. Above 0.2, the results are unreliable.
     pub(super) foreign_cores: f64,
 }
 
 impl Spent {
-    /// All nodes together; `None` when there are none or one of them is unknown.
+    /// The total CPU time of all nodes. `None` if there are no nodes, or the time of one is unknown.
     pub(super) fn all_servers(&self) -> Option<u64> {
         if self.servers.is_empty() { None } else { self.servers.iter().copied().sum() }
     }
 }
 
-/// What one process spent, for the report.
+/// The CPU and memory use of one server process, for the report.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct ServerCpu {
     pub(super) pid: u32,
@@ -82,13 +81,13 @@ fn process_us(pid: &str) -> Option<u64> {
 }
 
 fn stat_us(stat: &str) -> Option<u64> {
-    // The name may hold anything, also `)` and blanks: what follows its last `)` is fields.
+    // The process name may contain `)` and spaces, so the fields start after the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
     let ticks: Vec<u64> = fields.split_whitespace().skip(11).take(4).map_while(|field| field.parse().ok()).collect();
     (ticks.len() == 4).then(|| ticks.iter().sum::<u64>() * TICK_US)
 }
 
-/// Time that all cores were not idle.
+/// The total busy time of all cores, from `/proc/stat`.
 fn machine_us(stat: &str) -> Option<u64> {
     let line = stat.lines().next()?.strip_prefix("cpu ")?;
     let ticks: Vec<u64> = line.split_whitespace().map_while(|field| field.parse().ok()).collect();
@@ -108,7 +107,7 @@ fn read(path: impl AsRef<Path>) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-/// The processes on this machine that listen on these addresses; addresses elsewhere have none.
+/// Finds the local processes that listen on these addresses. Remote addresses are skipped.
 pub(super) fn listeners(addresses: &[String]) -> Vec<Process> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| read(path).unwrap_or_default());
     let sockets: Vec<_> = tables.iter().flat_map(|table| listening(table)).collect();
@@ -143,7 +142,7 @@ fn listening(table: &str) -> Vec<(SocketAddr, u64)> {
         .collect()
 }
 
-/// `0100007F:1CE8`: the kernel prints each 32-bit word as it lies in memory.
+/// Parses an address such as `0100007F:1CE8`. The kernel prints each 32-bit word in native byte order.
 fn socket_address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
@@ -159,7 +158,7 @@ fn socket_address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-/// Which processes hold these sockets. Processes of other users can't be looked into and are passed over.
+/// Finds the processes that hold these sockets. Processes of other users can't be inspected, and are skipped.
 fn owners(wanted: &BTreeMap<String, String>) -> Vec<Process> {
     let mut found = BTreeMap::new();
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -186,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn idle_and_waiting_for_disks_is_not_busy() {
+    fn idle_and_iowait_do_not_count_as_busy() {
         assert_eq!(machine_us("cpu  1 2 3 400 500 6 7 8 9 10\ncpu0 1\n"), Some((1 + 2 + 3 + 6 + 7 + 8) * TICK_US));
         assert_eq!(machine_us("intr 1 2 3"), None);
     }
 
     #[test]
     #[cfg(target_endian = "little")]
-    fn sockets_of_the_kernel_tables_read_well() {
+    fn the_socket_tables_of_the_kernel_are_parsed() {
         let table = "  sl  local_address rem_address   st\n   0: 0100007F:1CE8 00000000:0000 0A 00000000:00000000 \
                      00:00000000 00000000     0        0 1234 1\n   1: 0100007F:1CE9 00000000:0000 01 0:0 0:0 0 0 0 \
                      99 1\n";

@@ -1,4 +1,4 @@
-//! What the raw engine costs per operation, in this process, with its background work.
+//! Measures the CPU time per operation of the raw storage engine, in this process and including its background work.
 
 use crate::args::BenchArgs;
 use crate::cpu::Sample;
@@ -18,23 +18,23 @@ use std::time::{Duration, Instant};
 const RECORD_OVERHEAD: usize = 45;
 /// How long each kind of operation is repeated: `/proc` counts in hundredths of a second.
 const PHASE: Duration = Duration::from_secs(4);
-/// How often the clock is looked at, in operations.
+/// The number of operations between two reads of the clock.
 const CHECK_EVERY: u64 = 64;
-/// As many as a cluster has by default.
+/// The default of `cluster.partition_bits`.
 const PARTITION_BITS: u8 = 8;
 
 /// CPU per operation, microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct EngineCost {
-    /// Which engine.
     pub(super) engine: String,
-    /// One record in one batch, handed to the operating system.
+    /// Writing one record in its own batch, without fsync.
     pub(super) put_us: f64,
-    /// One record that is there.
+    /// Reading one existing record.
     pub(super) get_us: f64,
 }
 
-/// Loads the keys, overwrites them, reads them. Blocks the caller: nothing else should run meanwhile.
+/// Loads all keys, and then measures overwrites and reads. Blocks the caller, because other work would distort the
+/// result.
 pub(super) fn measure(name: &str, args: &BenchArgs, bar: &ProgressBar, open: OpenEngine) -> anyhow::Result<EngineCost> {
     let scratch = args.scratch()?;
     let store = open(name, scratch.path())?;
@@ -83,7 +83,8 @@ impl<'a> Bench<'a> {
         found.map(drop).ok_or_else(|| anyhow!("the engine lost key {number} during the benchmark"))
     }
 
-    /// CPU of the whole process per operation, so that the threads which flush and compact count.
+    /// Repeats an operation for [`PHASE`]. Returns the whole process's CPU time per operation, which includes the flush
+    /// and compaction threads.
     fn repeat(
         &mut self,
         bar: &ProgressBar,

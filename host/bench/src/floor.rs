@@ -1,8 +1,8 @@
-//! The empty quorum: three processes that move the messages of an operation and do nothing else.
+//! The network baseline: three processes that exchange the messages of a quorum operation, and do nothing else.
 //!
-//! A put goes from the client to one node, from there to both others on streams, and is answered at the first of two
-//! acknowledgements (with its own that is two of three). A get is answered with the node's own value at the first of
-//! two digests. No storage, no clocks, no checks: what a real node costs beyond this is its own doing.
+//! The client sends a put to one node, which streams it to both others. That node responds after the first
+//! acknowledgement, which with its own makes two of three. A get returns the node's own value after the first digest.
+//! There is no storage, clock or validation, so a real node's additional cost is its own overhead.
 
 use crate::cpu::Process;
 use crate::session::frames;
@@ -33,9 +33,9 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages that wait for a stream; many times what any sensible concurrency puts there.
+/// The queue capacity of a stream. It is many times what any sensible concurrency needs.
 const QUEUE_MESSAGES_MAX: usize = 65_536;
-/// Nodes of an empty quorum.
+/// The number of baseline nodes.
 const NODES: usize = 3;
 
 /// `mks bench-floor-node`
@@ -46,11 +46,12 @@ pub struct FloorArgs {
     value_size: u32,
 }
 
-/// Runs one node until stdin closes. It prints its port, reads those of the others, prints `ready`: no port is ever
-/// guessed, and no node outlives the benchmark.
+/// Runs one baseline node until stdin closes, so that no node outlives the benchmark.
+///
+/// The node prints its port, reads the ports of its peers from stdin, and then prints `ready`.
 ///
 /// # Errors
-/// When it can't listen or can't reach the others.
+/// Fails if the node can't listen or can't reach its peers.
 pub fn floor_node(args: &FloorArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(async {
@@ -80,12 +81,12 @@ pub fn floor_node(args: &FloorArgs) -> anyhow::Result<()> {
             done = parent => done,
         }
     });
-    // The thread that waits for stdin may wait for ever.
+    // The thread that reads stdin may never return, so do not wait for it.
     runtime.shutdown_background();
     result
 }
 
-/// A stream to a peer: what is sent goes out in frames, acknowledgements come back to the node.
+/// Opens a stream to a peer, and returns its send queue. Acknowledgements go to [`Node::acknowledged`].
 async fn link(node: &Arc<Node>, address: &str) -> anyhow::Result<mpsc::Sender<PeerMessage>> {
     let channel =
         mks_client::connect(address, &mks_client::Credentials::default()).await.map_err(anyhow::Error::msg)?;
@@ -101,7 +102,7 @@ async fn link(node: &Arc<Node>, address: &str) -> anyhow::Result<mpsc::Sender<Pe
     Ok(queue)
 }
 
-/// Who waits for a quorum.
+/// The client request that waits for a quorum.
 #[derive(Debug)]
 enum Waiter {
     Call(oneshot::Sender<()>),
@@ -110,7 +111,7 @@ enum Waiter {
 
 #[derive(Debug)]
 struct Pending {
-    /// Acknowledgements to come; the first one answers, the last one frees the entry.
+    /// The number of outstanding acknowledgements. The first one answers the client, and the last one frees the entry.
     left: usize,
     waiter: Option<Waiter>,
 }
@@ -143,19 +144,19 @@ impl Node {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on the peers are read without a lock.
+    /// Freezes the list of peers, so that it can be read without a lock.
     fn arm(&self) {
         drop(self.peers.set(std::mem::take(&mut *self.lock_peers())));
     }
 
     /// Sends one message to both peers.
     fn fan_out(&self, body: &Body, waiter: Waiter) -> Result<(), Status> {
-        let peers = self.peers.get().ok_or_else(|| Status::unavailable("the floor node is not ready"))?;
+        let peers = self.peers.get().ok_or_else(|| Status::unavailable("the baseline node is not ready"))?;
         let tag = self.next.fetch_add(1, Ordering::Relaxed);
         self.lock_pending().insert(tag, Pending { left: peers.len(), waiter: Some(waiter) });
         for peer in peers {
             let message = PeerMessage { tag, body: Some(body.clone()) };
-            peer.try_send(message).map_err(|_| Status::resource_exhausted("the floor node's queue is full"))?;
+            peer.try_send(message).map_err(|_| Status::resource_exhausted("the baseline node's queue is full"))?;
         }
         Ok(())
     }
@@ -163,7 +164,7 @@ impl Node {
     async fn quorum(&self, body: &Body) -> Result<(), Status> {
         let (sender, receiver) = oneshot::channel();
         self.fan_out(body, Waiter::Call(sender))?;
-        receiver.await.map_err(|_| Status::unavailable("a floor node went away"))
+        receiver.await.map_err(|_| Status::unavailable("a baseline node went away"))
     }
 
     fn acknowledged(&self, tag: u64) {
@@ -176,7 +177,7 @@ impl Node {
         }
         drop(pending);
         match waiter {
-            // A caller that went away is no error, here and below.
+            // Ignore send errors in both arms, because the client may have disconnected.
             Some(Waiter::Call(sender)) => {
                 let _ = sender.send(());
             }
@@ -211,7 +212,7 @@ fn read_of(get: GetRequest) -> Body {
     Body::Read(Read { key: peer_key(get.key), epoch: 1, ..Read::default() })
 }
 
-/// What a peer answers.
+/// Builds a peer's response to a read or a write.
 fn acknowledgement(message: PeerMessage) -> PeerMessage {
     let body = match message.body {
         Some(Body::Read(_)) => Body::Found(Found { outcome: Some(found::Outcome::Digest(1)) }),
@@ -220,12 +221,12 @@ fn acknowledgement(message: PeerMessage) -> PeerMessage {
     PeerMessage { tag: message.tag, body: Some(body) }
 }
 
-/// The node as tonic sees it: the task of a session holds it too.
+/// The gRPC services of a baseline node. The node is in an `Arc` because each session's task also needs it.
 #[derive(Debug)]
 struct Service(Arc<Node>);
 
 impl Service {
-    /// Takes operations off a session's stream; answers come from [`Node::acknowledged`].
+    /// Reads the operations of a session and fans them out. [`Node::acknowledged`] sends the results.
     async fn serve(node: Arc<Node>, mut asked: Streaming<SessionRequest>, results: mpsc::Sender<SessionResult>) {
         while let Ok(Some(request)) = asked.message().await {
             for operation in request.operations {
@@ -256,35 +257,35 @@ impl Kv for Service {
     }
 
     async fn delete(&self, _: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     async fn batch(&self, _: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     async fn apply(&self, _: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     async fn view(&self, _: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     async fn range(&self, _: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     type ScanStream = BoxStream<'static, Result<ScanResponse, Status>>;
 
     async fn scan(&self, _: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        Err(Status::unimplemented("a floor node only puts and gets"))
+        Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 
     type SessionStream = BoxStream<'static, Result<SessionResponse, Status>>;
@@ -322,30 +323,30 @@ impl Peer for Service {
     }
 
     async fn control(&self, _: Request<ControlRequest>) -> Result<Response<ControlResponse>, Status> {
-        Err(Status::unimplemented("a floor node has nothing to control"))
+        Err(Status::unimplemented("a baseline node has nothing to control"))
     }
 
     async fn component(&self, _: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
-        Err(Status::unimplemented("a floor node has no plugins"))
+        Err(Status::unimplemented("a baseline node has no plugins"))
     }
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
-        Err(Status::unimplemented("a floor node has no warnings"))
+        Err(Status::unimplemented("a baseline node has no warnings"))
     }
 }
 
-/// Three floor nodes as children of this process; they end with it.
+/// Three baseline nodes that run as child processes. They exit when this is dropped or this process exits.
 #[derive(Debug)]
 pub(super) struct Floor {
     children: Vec<Child>,
-    /// Where clients reach them.
+    /// The client addresses of the nodes.
     pub(super) addresses: Vec<String>,
-    /// Whose CPU to look at.
+    /// The processes whose CPU time is measured.
     pub(super) processes: Vec<Process>,
 }
 
 impl Floor {
-    /// Starts them and waits until they are connected.
+    /// Starts the nodes, and waits until they are connected to each other.
     pub(super) fn start(value_size: u32) -> anyhow::Result<Self> {
         let binary = std::env::current_exe().context("can't find this binary, which also measures the network")?;
         let mut floor = Self { children: Vec::new(), addresses: Vec::new(), processes: Vec::new() };
@@ -358,7 +359,7 @@ impl Floor {
                 .stdout(Stdio::piped())
                 .spawn()
                 .context("can't start a process that measures the network")?;
-            let mut lines = BufReader::new(child.stdout.take().context("a floor node has no stdout")?).lines();
+            let mut lines = BufReader::new(child.stdout.take().context("a baseline node has no stdout")?).lines();
             floor.children.push(child);
             let line = lines.next().context("a process that measures the network ended at once")??;
             ports.push(
@@ -371,7 +372,7 @@ impl Floor {
         for (own, child) in floor.children.iter_mut().enumerate() {
             let others = ports.iter().enumerate().filter(|(index, _)| *index != own);
             let line = others.map(|(_, port)| port.to_string()).collect::<Vec<_>>().join(" ");
-            writeln!(child.stdin.as_mut().context("a floor node has no stdin")?, "{line}")?;
+            writeln!(child.stdin.as_mut().context("a baseline node has no stdin")?, "{line}")?;
             let address = format!("127.0.0.1:{}", ports[own]);
             floor.processes.push(Process { pid: child.id(), address: address.clone() });
             floor.addresses.push(address);
@@ -387,7 +388,7 @@ impl Floor {
 impl Drop for Floor {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // One that ended already needs no killing.
+            // Ignore errors, because the child may have exited already.
             drop(child.kill());
             drop(child.wait());
         }

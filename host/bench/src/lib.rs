@@ -1,9 +1,9 @@
-//! `mks bench`: a closed-loop load generator, and the limits that its figures are held against.
+//! `mks bench`: a closed-loop load generator, with baselines to compare its results against.
 //!
-//! One thread, so that the client takes as little as possible from nodes on the same machine. The measure that holds
-//! on a noisy machine is the CPU that the nodes spend per operation; throughput and latency stand beside it.
+//! The generator uses one thread, to take as little CPU as possible from nodes on the same machine. The main metric is
+//! the nodes' CPU time per operation, which stays stable on a noisy machine. Throughput and latency are also reported.
 //!
-//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+//! The modules are listed in dependency order: each imports only modules above it, and a test checks that.
 
 mod shell;
 mod args;
@@ -36,7 +36,7 @@ use workers::Target;
 /// Runs the benchmark.
 ///
 /// # Errors
-/// When no node answers, or this machine can't measure.
+/// Fails if the arguments conflict, no node is reachable, or a local measurement fails.
 pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Report, Error> {
     args.check().map_err(Error::Usage)?;
     let others = against::installed(args)?;
@@ -58,7 +58,8 @@ pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Repo
     Ok(report)
 }
 
-/// The nodes that accept connections now. A benchmark goes on with those; it says so, because the figures differ.
+/// Returns the addresses of the nodes that accept connections. Prints a note for each other node, because its absence
+/// changes the results.
 async fn reachable(client: &Client, shell: Shell) -> Result<Vec<String>, Error> {
     let (mut reached, mut tries) = (Vec::new(), Vec::new());
     let connected = join_all(

@@ -1,4 +1,5 @@
-//! What a quorum operation costs at least: moving its messages, plus the engine operations that it can't avoid.
+//! `--limits`: measures a lower bound on the cost of a quorum operation: its messages plus its unavoidable engine
+//! operations.
 
 use crate::args::BenchArgs;
 use crate::engine::{self, EngineCost};
@@ -14,10 +15,11 @@ use std::time::Duration;
 const WRITES_PER_PUT: f64 = 3.0;
 /// Engine operations of a get: two owners read.
 const READS_PER_GET: f64 = 2.0;
-/// The floor has no state to warm up and nothing that drifts, so a long benchmark need not wait as long again.
+/// Caps the baseline's run. The baseline has no state and does not drift, so a longer run adds nothing.
 const FLOOR_DURATION_MAX: Duration = Duration::from_secs(10);
 
-/// Measures the floor with the client, mix and concurrency of `args`, then the engine that the nodes run.
+/// Measures the network baseline with the client, mix and concurrency of `args`, and then the engine that the nodes
+/// use.
 pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> Result<Limits, Error> {
     let floor_args =
         BenchArgs { duration: args.duration.min(FLOOR_DURATION_MAX), rate: None, probe: false, ..args.clone() };
@@ -65,7 +67,7 @@ mod tests {
     use crate::report::tests::sample;
 
     #[test]
-    fn the_limit_is_the_floor_and_the_engine_work_of_the_mix() {
+    fn the_limit_is_the_baseline_plus_the_engine_work_of_the_mix() {
         let (mut report, mut floor) = (sample(), sample());
         report.server_cpu_us_per_op = Some(60.0);
         (report.put.count, report.get.count) = (300, 100);

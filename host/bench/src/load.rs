@@ -1,4 +1,4 @@
-//! Keeps a number of operations under way and records what becomes of each.
+//! Hands out operations to the workers at the requested rate, and records their latencies and errors.
 
 use crate::args::BenchArgs;
 use crate::workload::{Kind, Op, Plan, Workload};
@@ -8,29 +8,29 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// Latencies are kept in microseconds up to this one (10 minutes); more counts as this.
+/// The highest latency that is recorded: 10 minutes, in microseconds. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
-/// Where a run stands.
+/// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing counts.
+    /// Results are discarded.
     Warmup,
-    /// Everything counts.
+    /// Results are recorded.
     Measure,
-    /// Nothing new is asked; late answers still count as latencies.
+    /// No new operations are sent, but the latencies of late responses are still recorded.
     Drain,
 }
 
 /// What a worker should do now.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is taken apart where it is made; a box would cost each operation")]
+#[expect(clippy::large_enum_variant, reason = "it is matched at once; a box would allocate per operation")]
 pub(super) enum Next {
-    /// Send this; it was due at this moment.
+    /// Send this operation. Its latency counts from the given instant.
     Send(Op, Instant),
     /// Nothing is due before this moment.
     Wait(Instant),
-    /// Nothing will be due any more.
+    /// No more operations will be due.
     Stop,
 }
 
@@ -74,22 +74,22 @@ impl Load {
         self.0.recorder.borrow_mut()
     }
 
-    /// Answers of the present phase.
+    /// The number of successful operations since the measurement began.
     pub(super) fn completed(&self) -> u64 {
         self.0.recorder.borrow().completed()
     }
 
-    /// Asked and not answered yet.
+    /// The number of operations that were sent and have not completed.
     pub(super) fn under_way(&self) -> u64 {
         self.0.under_way.get()
     }
 
-    /// True when nothing new will be asked.
+    /// Whether the run has stopped sending operations.
     pub(super) fn is_over(&self) -> bool {
         self.0.exhausted.get() || self.0.phase.get() == Phase::Drain
     }
 
-    /// True for a fill.
+    /// Whether this run is the initial `--fill`.
     pub(super) fn is_fill(&self) -> bool {
         self.0.workload.borrow().is_fill()
     }
@@ -99,7 +99,8 @@ impl Load {
         self.0.workload.borrow().value_size()
     }
 
-    /// The next operation for whichever worker has room for one. `idle_since`: the worker had room all the time since.
+    /// Returns the next operation for a worker with a free slot. `idle_since` is the time since which that slot has
+    /// been free.
     pub(super) fn next(&self, idle_since: Option<Instant>) -> Next {
         let shared = &*self.0;
         if self.is_over() {
@@ -118,25 +119,24 @@ impl Load {
         Next::Send(op, due)
     }
 
-    /// An operation that [`Self::next`] gave is done.
+    /// Records the outcome of an operation from [`Self::next`].
     pub(super) fn done(&self, kind: Kind, due: Instant, outcome: Outcome) {
         self.0.under_way.set(self.0.under_way.get().saturating_sub(1));
         self.recorder().add(kind, due.elapsed(), outcome);
     }
 }
 
-/// What became of an operation.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It worked.
     Done,
-    /// It worked: there is no such key.
+    /// A get succeeded and found no value.
     Absent,
-    /// It did not, for this reason: a stable word.
+    /// The operation failed for this reason, such as `TIMEOUT`.
     Failed(String),
 }
 
-/// When operations are due: at once, or at even distances.
+/// Schedules operations: immediately, or at fixed intervals for `--rate`.
 #[derive(Debug)]
 struct Pace {
     interval: Option<Duration>,
@@ -148,8 +148,11 @@ impl Pace {
         Self { interval: rate.map(|rate| Duration::from_secs_f64(1.0 / rate)), next: now }
     }
 
-    /// When the next operation was due, or when it will be. One that was due while its worker had room is late only
-    /// because timers are coarse (1 ms): that is not the node's fault, so it counts from now.
+    /// Returns `Ok` with the start time for the latency of the next operation, or `Err` with the time at which it will
+    /// be due.
+    ///
+    /// Latency counts from the due time, which avoids coordinated omission. If the worker was idle at that time, only
+    /// the timer (1 ms resolution) caused the delay, so latency counts from `now`.
     fn take(&mut self, now: Instant, idle_since: Option<Instant>) -> Result<Instant, Instant> {
         let Some(interval) = self.interval else { return Ok(now) };
         let due = self.next;
@@ -166,7 +169,7 @@ pub(super) fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("1 to 600,000,000 at 3 digits is a valid histogram")
 }
 
-/// Adds a latency to such a histogram.
+/// Records a latency in a histogram from [`histogram`].
 pub(super) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
     histogram.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(1));
 }
@@ -174,11 +177,11 @@ pub(super) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
 /// Latencies and errors of one phase.
 #[derive(Debug)]
 pub(super) struct Recorder {
-    /// Of puts that worked, microseconds.
+    /// The latencies of successful puts, in microseconds.
     pub(super) puts: Histogram<u64>,
-    /// Of gets that worked, microseconds.
+    /// The latencies of successful gets, in microseconds.
     pub(super) gets: Histogram<u64>,
-    /// Gets of keys that are not there; they are among `gets`.
+    /// The number of gets that found no value. They are included in `gets`.
     pub(super) absent: u64,
     /// Operations that failed, by reason.
     pub(super) errors: BTreeMap<String, u64>,
@@ -202,7 +205,7 @@ impl Recorder {
         record(histogram, latency);
     }
 
-    /// Something went wrong for this reason, a stable word.
+    /// Counts an error with this reason, such as `TIMEOUT`.
     pub(super) fn fail(&mut self, reason: &str) {
         match self.errors.get_mut(reason) {
             Some(count) => *count += 1,
@@ -212,7 +215,7 @@ impl Recorder {
         }
     }
 
-    /// Operations that nobody answered in all the time they had.
+    /// Counts operations that were still unanswered at the end of the drain phase.
     pub(super) fn unanswered(&mut self, count: u64) {
         if count > 0 {
             *self.errors.entry("UNANSWERED".to_owned()).or_default() += count;
@@ -235,16 +238,16 @@ mod tests {
         let ms = Duration::from_millis;
         assert_eq!(pace.take(start, None), Ok(start));
         assert_eq!(pace.take(start, None), Err(start + ms(1)));
-        // After a stall the operations that were due meanwhile keep their moments ...
+        // After a stall, the operations that were due meanwhile keep their due times.
         assert_eq!(pace.take(start + ms(50), None), Ok(start + ms(1)));
         assert_eq!(pace.take(start + ms(50), Some(start + ms(3))), Ok(start + ms(2)));
-        // ... unless only the timer was late.
+        // If the worker was idle and only the timer was late, latency counts from now.
         assert_eq!(pace.take(start + ms(50), Some(start + ms(3))), Ok(start + ms(50)));
         assert_eq!(Pace::new(None, start).take(start + ms(9), None), Ok(start + ms(9)));
     }
 
     #[test]
-    fn failures_are_counted_by_reason_and_are_no_latencies() {
+    fn failures_are_counted_by_reason_and_record_no_latency() {
         let mut recorder = Recorder::new();
         let ms = Duration::from_millis;
         recorder.add(Kind::Put, ms(2), Outcome::Done);

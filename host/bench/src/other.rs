@@ -1,8 +1,8 @@
-//! Other stores that `--against` measures: three processes on loopback, and a client that sends one request per
-//! operation.
+//! The other stores that `--against` measures. Each has three processes on loopback, and a client that sends one
+//! request per operation.
 //!
-//! The clients are a few lines each, on the same runtime and gRPC library as the client for nodes. So a difference in
-//! the figures comes from the servers.
+//! The clients are minimal, and use the same runtime and gRPC library as the mks client. Differences in the results
+//! therefore come from the servers.
 
 mod servers;
 pub(super) mod etcd;
@@ -25,7 +25,7 @@ impl Other {
     /// The version of the installed server.
     ///
     /// # Errors
-    /// When it is not installed.
+    /// Fails if the server is not installed.
     pub(super) fn version(self) -> anyhow::Result<String> {
         match self {
             Self::Etcd => servers::version(etcd::PROGRAM, "etcd-server"),
@@ -42,7 +42,7 @@ impl Other {
         }
     }
 
-    /// What an answer of the store guarantees.
+    /// Describes the durability and consistency that the store guarantees in this benchmark.
     pub(super) fn guarantee(self, args: &BenchArgs) -> &'static str {
         match (self, syncs(args)) {
             (Self::Etcd, true) => "a put is on 2 of 3 disks; gets are linearizable",

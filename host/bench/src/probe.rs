@@ -1,4 +1,4 @@
-//! `--probe`: how long an fdatasync takes beside the load. It tells a slow disk from a slow node.
+//! `--probe`: measures fdatasync latency during the load, to distinguish a slow disk from a slow node.
 
 use crate::args::BenchArgs;
 use crate::load::{histogram, record};
@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Time between two probes: short enough to meet every stall that matters, and little load for a disk.
+/// The pause between two probes. It is short enough to catch every relevant stall, and adds little disk load.
 const PAUSE: Duration = Duration::from_millis(10);
 const APPENDED: [u8; 512] = [1; 512];
 
@@ -28,7 +28,7 @@ impl Probe {
         Ok(Self { running, thread: thread::spawn(move || probe(file, &stopped)) })
     }
 
-    /// The times of all probes, microseconds.
+    /// Stops the thread, and returns the latencies of all probes in microseconds.
     pub(super) fn stop(self) -> anyhow::Result<Histogram<u64>> {
         drop(self.running);
         self.thread.join().map_err(|_| anyhow!("the thread of --probe panicked"))?.context("--probe can't write")

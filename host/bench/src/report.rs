@@ -1,4 +1,4 @@
-//! The figures of a run, for people and as JSON.
+//! The results of a run, as human-readable text and as JSON.
 
 use crate::args::{BenchArgs, Distribution, Link};
 use crate::cpu::{Process, ServerCpu, Spent, resident_bytes};
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Above this many busy cores that are neither nodes nor client, the figures say more about the neighbours.
+/// If other processes keep more cores busy than this, the report marks the results as noisy.
 const FOREIGN_CORES_MAX: f64 = 0.2;
 
 /// Latencies in microseconds.
@@ -44,7 +44,7 @@ impl From<&Histogram<u64>> for Latency {
     }
 }
 
-/// What was asked for, so that a stored report explains itself.
+/// The settings of the run, so that a stored report is self-explanatory.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Settings {
     client: Link,
@@ -58,37 +58,37 @@ pub(super) struct Settings {
     seed: u64,
 }
 
-/// What the engines of the nodes did in the window.
+/// The work of the nodes' storage engines during the measurement.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub(super) struct EngineWork {
     /// Batches applied, all nodes together.
     pub(super) batches: u64,
     /// Fsyncs, all nodes together.
     pub(super) fsyncs: u64,
-    /// Owners' writes per fsync: what group commit is good for. Null without fsyncs.
+    /// Replica writes per fsync, which shows how well group commit works. Null without fsyncs.
     pub(super) writes_per_fsync: Option<f64>,
-    /// Time that engines held writers back, microseconds.
+    /// The time that the engines stalled writes, in microseconds.
     pub(super) stall_us: u64,
 }
 
-/// Floor and engine, measured beside the cluster in the same run.
+/// The network baseline and the raw engine cost, measured in the same run as the cluster.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Limits {
-    /// Throughput of the empty quorum.
+    /// The throughput of the network baseline.
     pub(super) floor_ops_per_s: f64,
-    /// CPU of its three nodes per operation, microseconds.
+    /// The CPU time per operation of the three baseline nodes, in microseconds.
     pub(super) floor_cpu_us_per_op: f64,
-    /// Latencies of all its operations.
+    /// The latencies of the network baseline.
     pub(super) floor: Latency,
-    /// Cores that were busy with something else meanwhile.
+    /// The cores that other processes kept busy while the baseline was measured.
     pub(super) floor_foreign_cores: f64,
-    /// The raw engine.
+    /// The cost of the raw engine.
     pub(super) engine: EngineCost,
-    /// Floor plus 3 engine writes per put and 2 engine reads per get, microseconds.
+    /// The baseline's CPU time plus 3 engine writes per put and 2 engine reads per get, in microseconds.
     pub(super) limit_cpu_us_per_op: f64,
-    /// Measured CPU of the nodes over the limit; null where the nodes' CPU is unknown.
+    /// The nodes' measured CPU time divided by the limit. Null if the nodes' CPU time is unknown.
     pub(super) measured_over_limit: Option<f64>,
-    /// Measured p99 over the floor's.
+    /// The measured p99 latency divided by that of the baseline.
     pub(super) p99_over_floor: f64,
 }
 
@@ -97,7 +97,7 @@ pub(super) struct Limits {
 pub(super) struct Comparison {
     pub(super) store: &'static str,
     pub(super) version: String,
-    /// What its answers guarantee.
+    /// The durability and consistency that the store guarantees.
     pub(super) guarantee: &'static str,
     #[serde(flatten)]
     pub(super) report: Report,
@@ -108,22 +108,22 @@ pub(super) struct Comparison {
 pub struct Report {
     pub(super) settings: Settings,
     pub(super) seconds: f64,
-    /// Operations that were answered within the window. The latencies also hold later answers.
+    /// The operations that succeeded during the measurement. The latencies also include responses that arrived later.
     pub operations: u64,
     pub(super) ops_per_s: f64,
     pub(super) put: Latency,
     pub(super) get: Latency,
     pub(super) all: Latency,
-    /// Gets of keys that are not there.
+    /// The number of gets that found no value.
     pub(super) absent: u64,
     /// Failed operations, by reason.
     pub errors: BTreeMap<String, u64>,
-    /// All nodes together; null where it can't be read.
+    /// The CPU time per operation of all nodes together. Null if it can't be read.
     pub(super) server_cpu_us_per_op: Option<f64>,
     pub(super) client_cpu_us_per_op: f64,
     pub(super) foreign_cores: f64,
     pub(super) servers: Vec<ServerCpu>,
-    /// What the nodes say they run, if they agree.
+    /// The storage engine that the nodes report, if all report the same.
     pub(super) engine: Option<String>,
     pub(super) engine_work: Option<EngineWork>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -353,14 +353,14 @@ impl Settings {
     }
 }
 
-/// What the nodes say about their engines; floor nodes say nothing.
+/// The engine name and counters that the nodes report. Baseline nodes report neither.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Engines {
     name: Option<String>,
     work: Option<EngineWork>,
 }
 
-/// Asks every node. One that does not answer makes the sums unknown.
+/// Queries every node, and sums their engine counters. The result is unknown if any node does not respond.
 pub(super) async fn engines(client: &Client) -> Engines {
     let mut sum = EngineWork::default();
     let mut names = Vec::new();
@@ -379,7 +379,7 @@ pub(super) async fn engines(client: &Client) -> Engines {
 }
 
 impl Engines {
-    /// What was done between two answers, given how many puts were answered meanwhile.
+    /// The engine work since `earlier`. `owner_writes` is the number of replica writes in that interval.
     pub(super) fn since(self, earlier: &Self, owner_writes: u64) -> Self {
         let work = self.work.zip(earlier.work.as_ref()).map(|(now, then)| {
             let fsyncs = now.fsyncs.saturating_sub(then.fsyncs);
@@ -417,7 +417,7 @@ pub(super) mod tests {
         report(&recorder, 101, std::process::id(), Some(2_020))
     }
 
-    /// A report of two seconds with one node, and what that spent.
+    /// A report of a two-second run with one node, which used `cpu_us` of CPU time.
     fn report(recorder: &Recorder, operations: u64, pid: u32, cpu_us: Option<u64>) -> Report {
         let spent = Spent { servers: vec![cpu_us], client: 101, foreign_cores: 0.5 };
         let servers = [Process { pid, address: "a:1".to_owned() }];
@@ -432,8 +432,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_node_that_is_gone_has_no_figures() {
-        // No process has this id: they end at 2^22.
+    fn a_node_that_has_exited_has_no_stats() {
+        // No process has this id, because Linux process ids end at 2^22.
         let text = report(&Recorder::new(), 7, u32::MAX, None).text(table);
         assert!(text.contains("process 4294967295 a:1: unknown, ended early"), "{text}");
         assert!(text.contains("unknown on the nodes, as one of them has ended"), "{text}");
@@ -441,7 +441,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn without_operations_nothing_is_said_per_operation() {
+    fn a_run_without_operations_reports_no_cost_per_operation() {
         let report = report(&Recorder::new(), 0, std::process::id(), Some(2_020));
         let text = report.text(table);
         assert!(text.contains("no operation succeeded"), "{text}");
@@ -462,7 +462,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_json_has_what_scripts_look_at() {
+    fn the_json_has_the_fields_that_scripts_use() {
         let json = serde_json::to_value(sample()).unwrap();
         assert_eq!(json["operations"], 101);
         assert_eq!(json["ops_per_s"], 50.5);
@@ -478,7 +478,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_text_says_what_went_wrong_and_when_not_to_trust_it() {
+    fn the_text_reports_errors_and_a_noisy_machine() {
         let text = sample().text(table);
         assert!(text.contains("ERRORS: 1 x BUSY"), "{text}");
         assert!(text.contains("1 gets found no value"), "{text}");

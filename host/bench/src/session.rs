@@ -1,4 +1,4 @@
-//! The pipelined client: one stream per node, many operations under way, answered out of order.
+//! The pipelined client: one `Kv.Session` stream per node, with many operations in flight and out-of-order results.
 
 use crate::load::{Load, Next, Outcome};
 use crate::workload::{Kind, Op};
@@ -11,14 +11,14 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Most messages of one frame, and about how many bytes of values: receivers refuse frames of more than a few MiB.
+/// The limits of one frame, in messages and approximate value bytes. Receivers reject frames above a few MiB.
 const FRAME_MESSAGES_MAX: usize = 256;
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// How long to wait before a node that is gone is tried again.
+/// The pause before reconnecting to an unreachable node.
 pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Frames of whatever is queued when the wire is free; never waits for more. No message is much larger than
-/// `value_size`.
+/// Batches queued messages into frames whenever the stream can send, without waiting for more. `value_size` is the
+/// approximate maximum size of a message.
 pub(super) fn frames<T, F>(
     mut queue: mpsc::Receiver<T>,
     value_size: usize,
@@ -35,7 +35,7 @@ pub(super) fn frames<T, F>(
     })
 }
 
-/// Keeps `slots` operations under way at one node until the load is over; comes back when the node does.
+/// Keeps `slots` operations in flight at one node until the load is over. Reconnects if the stream breaks.
 pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
     while !load.is_over() {
         match drive(&load, &address, &credentials, slots).await {
@@ -48,7 +48,7 @@ pub(super) async fn run(load: Load, address: String, credentials: Credentials, s
     }
 }
 
-/// The operations under way; an id is a place in `slots`.
+/// The operations in flight. The id of an operation is its index in `taken`.
 struct Slots {
     taken: Vec<Option<(Kind, Instant)>>,
     free: Vec<usize>,
@@ -61,7 +61,8 @@ impl Slots {
         Self { taken: vec![None; count], free: (0..count).collect(), idle_since: None }
     }
 
-    /// Queues as much as there is room for and is due. `Ok(None)`: nothing will be due any more.
+    /// Queues due operations while slots are free. Returns when to wake up next, or `Ok(None)` if no more operations
+    /// will be due.
     fn fill(&mut self, load: &Load, queue: &mpsc::Sender<SessionOperation>) -> Result<Option<Wake>, ()> {
         while let Some(slot) = self.free.last().copied() {
             let (op, due) = match load.next(self.idle_since) {
@@ -78,7 +79,7 @@ impl Slots {
                 Op::Put(put) => Operation::Put(put),
                 Op::Get(get) => Operation::Get(get),
             };
-            // The queue has a place for every slot, so it is never full.
+            // The queue's capacity equals the number of slots, so the queue is never full.
             queue.try_send(SessionOperation { id: slot as u64, operation: Some(operation) }).map_err(drop)?;
         }
         self.idle_since = None;
@@ -96,7 +97,7 @@ impl Slots {
         self.free.len() == self.taken.len()
     }
 
-    /// What was under way when the stream broke.
+    /// Records all operations in flight as failed, after the stream has broken.
     fn abandon(&mut self, load: &Load, reason: &str) {
         for (kind, due) in self.taken.iter_mut().filter_map(Option::take) {
             load.done(kind, due, Outcome::Failed(reason.to_owned()));
@@ -104,7 +105,7 @@ impl Slots {
     }
 }
 
-/// When the worker has something to do besides taking answers.
+/// When the worker must wake up to send, even if no response arrives.
 enum Wake {
     At(Instant),
     Never,
@@ -167,7 +168,7 @@ fn settle(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
     }
 }
 
-/// The stable word of a failure: the node's, else the gRPC code.
+/// The reason of an error: the node's `ErrorDetail.reason`, or else the gRPC code.
 pub(super) fn reason_of(status: &tonic::Status) -> String {
     mks_proto::detail_of(status).map_or_else(|| format!("{:?}", status.code()), |detail| detail.reason)
 }

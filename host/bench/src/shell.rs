@@ -1,4 +1,4 @@
-//! What a benchmark borrows from its command line, and how it fails.
+//! The callbacks that the command line provides to a benchmark, and the benchmark's errors.
 
 use comfy_table::Table;
 use indicatif::ProgressBar;
@@ -11,18 +11,18 @@ pub type NewTable = fn(&[&str]) -> Table;
 /// Opens a store of the engine with this name in an empty directory.
 pub type OpenEngine = fn(&str, &Path) -> anyhow::Result<Arc<dyn Store>>;
 
-/// What a benchmark borrows from its command line.
+/// The callbacks that the command line provides to a benchmark.
 #[derive(Clone, Copy, Debug)]
 pub struct Shell {
-    /// Prints a remark.
+    /// Prints a note on stderr.
     pub remark: fn(&str),
-    /// Shows progress, of a number of steps where that is known.
+    /// Creates a progress bar with a label and, if known, the total number of steps.
     pub progress: fn(&str, Option<u64>) -> ProgressBar,
     /// Opens an engine to measure it.
     pub open_engine: OpenEngine,
 }
 
-/// Why a benchmark has no report.
+/// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The arguments contradict each other.

@@ -25,22 +25,22 @@ struct Failed {
     code: Code,
 }
 
-/// Keeps `slots` calls under way at one node until the load is over.
+/// Keeps `slots` calls in flight at one node until the load is over.
 pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
     run_slots(load, slots, async || connect(&address, &credentials).await.ok().map(kv_client), Caller::Node).await;
 }
 
-/// Keeps `slots` operations under way at the owners of their keys until the load is over.
+/// Keeps `slots` operations in flight until the load is over. The client library routes each to an owner of its key.
 pub(super) async fn run_library(load: Load, client: Client, slots: u32) {
     run_slots(load, slots, async || client.clone().discover().await.ok(), Caller::Library).await;
 }
 
-/// Keeps `slots` calls under way at one member of etcd until the load is over.
+/// Keeps `slots` calls in flight at one etcd member until the load is over.
 pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
     run_slots(load, slots, async || etcd::Connection::open(&address).await, Caller::Etcd).await;
 }
 
-/// Keeps one operation under way at the primary of Redis until the load is over.
+/// Keeps one operation in flight at the Redis primary until the load is over.
 pub(super) async fn run_redis(load: Load, address: String) {
     if let Some(connection) = connected(&load, async || redis::Connection::open(&address).await).await {
         one_after_the_other(load, Caller::Redis(connection)).await;

@@ -1,4 +1,4 @@
-//! One measured run: fill, warm-up, window, drain.
+//! Runs the phases of a benchmark: fill, warm-up, measurement and drain.
 
 use crate::args::BenchArgs;
 use crate::cpu::{self, Process};
@@ -12,13 +12,13 @@ use indicatif::ProgressBar;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 
-/// How long operations that were under way at the end may take to be answered.
+/// How long to wait for the operations that are still in flight when the measurement ends.
 const DRAIN: Duration = Duration::from_secs(10);
-/// How often progress is looked at and shown.
+/// The interval between progress updates.
 const GLANCE: Duration = Duration::from_millis(250);
-/// Owners that write each put, in a keyspace with the usual n.
+/// The number of owners that write each put, with the default `n`.
 const OWNERS: u64 = 3;
-/// A fill that gets nothing done for this long is given up.
+/// A fill fails if it makes no progress for this long.
 const STUCK: Duration = Duration::from_secs(30);
 
 /// Puts every key once.
@@ -59,7 +59,7 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
     Ok(())
 }
 
-/// One warm-up, one measured window, one drain.
+/// Runs the warm-up, the measurement and the drain, and returns the report.
 pub(super) async fn measure(
     target: Target<'_>,
     servers: &[Process],

@@ -6,18 +6,18 @@ use crate::{session, unary};
 use mks_client::Client;
 use tokio::task::JoinSet;
 
-/// A fill keeps at least this many operations under way: its latency does not matter.
+/// A fill keeps at least this number of operations in flight, because its latency does not matter.
 const FILL_CONCURRENCY_MIN: u32 = 256;
 
-/// The servers that get a load.
+/// The servers under load.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target<'a> {
     Nodes(&'a Client),
-    /// With its client addresses. The primary of Redis comes first.
+    /// Another store and its client addresses. For Redis, the primary comes first.
     Other(Other, &'a [String]),
 }
 
-/// Starts the workers that keep `concurrency` operations under way, spread evenly over the servers that take them.
+/// Starts the workers that keep `concurrency` operations in flight, spread evenly over the servers that accept them.
 pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSet<()> {
     let filling = load.is_fill();
     let concurrency = if filling { args.concurrency.max(FILL_CONCURRENCY_MIN) } else { args.concurrency };
@@ -50,7 +50,7 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
     workers
 }
 
-/// The addresses that get operations, each with its number of them.
+/// Divides `concurrency` evenly among the addresses, and skips those whose share is zero.
 fn shares(addresses: &[String], concurrency: u32) -> impl Iterator<Item = (String, u32)> {
     let servers = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let slots = (0..servers).map(move |index| concurrency / servers + u32::from(index < concurrency % servers));

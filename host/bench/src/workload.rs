@@ -1,4 +1,4 @@
-//! What is asked of which key, from a seed.
+//! Generates a deterministic sequence of operations and keys from a seed.
 
 use crate::args::{BenchArgs, Distribution};
 use bytes::Bytes;
@@ -8,15 +8,16 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rand_distr::{Distribution as _, Zipf};
 
-/// Values are cut from a pool of random bytes at this many places, so that no engine can compress them away.
+/// Values are slices of a pool of random bytes, at this number of different offsets, so that no engine can compress
+/// them away.
 const VALUE_PLACES: usize = 4_096;
 
-/// What operations are asked for.
+/// Which operations to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Plan {
     /// Every key once, in order, puts only.
     Fill,
-    /// As the arguments say, without end.
+    /// An endless mix of puts and gets, as the arguments specify.
     Mixed,
 }
 
@@ -28,7 +29,6 @@ pub(super) enum Op {
 }
 
 impl Op {
-    /// What the recorder files it under.
     pub(super) const fn kind(&self) -> Kind {
         match self {
             Self::Put(_) => Kind::Put,
@@ -60,7 +60,7 @@ pub(super) enum Kind {
     Get,
 }
 
-/// Makes operations.
+/// The generator of operations.
 #[derive(Debug)]
 pub(super) struct Workload {
     rng: ChaCha8Rng,
@@ -82,7 +82,7 @@ impl Workload {
         rng.fill_bytes(&mut pool);
         let deadline_ms = args.deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         let durability = durability(args.durability).into();
-        // The name of the default keyspace need not travel with every request.
+        // An empty name means the default keyspace, and keeps requests small.
         let keyspace = if args.keyspace == "default" { String::new() } else { args.keyspace.clone() };
         Self {
             rng,
@@ -102,7 +102,7 @@ impl Workload {
         self.value_size
     }
 
-    /// True for a fill.
+    /// Whether this workload is the initial `--fill`.
     pub(super) fn is_fill(&self) -> bool {
         self.plan == Plan::Fill
     }
@@ -124,7 +124,7 @@ impl Workload {
     }
 }
 
-/// The key with this number: 16 bytes, so that runs with any number of keys compare.
+/// The key with this number. All keys have 16 bytes, so that runs with different key counts are comparable.
 pub(super) fn key_of(number: u64) -> Bytes {
     format!("key-{number:012}").into()
 }
@@ -140,13 +140,14 @@ impl Picker {
     pub(super) fn new(keys: u64, distribution: Distribution, skew: f64) -> Self {
         let zipf = match distribution {
             Distribution::Uniform => None,
-            // Refused skews were caught when the arguments were checked.
+            // `BenchArgs::check` has already rejected invalid skews.
             Distribution::Zipfian => Zipf::new(keys as f64, skew).ok(),
         };
         Self { keys, zipf }
     }
 
-    /// Under zipfian, number 0 is the most popular. Where it lies on the ring is the hash's business.
+    /// Draws a key number. With the zipfian distribution, 0 is the most popular. Hashing spreads the popular keys over
+    /// the ring.
     pub(super) fn pick(&self, rng: &mut ChaCha8Rng) -> u64 {
         match &self.zipf {
             None => rng.random_range(0..self.keys),
@@ -181,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn uniform_asks_for_all_keys_about_equally_often() {
+    fn uniform_picks_all_keys_about_equally_often() {
         let counts = counts(Distribution::Uniform);
-        // 100 expected each, standard deviation 10: six of them on either side.
+        // Each count has a mean of 100 and a standard deviation of 10. Allow six standard deviations.
         assert!(counts.iter().all(|count| (40..160).contains(count)), "{counts:?}");
     }
 
     #[test]
-    fn zipfian_follows_the_law() {
+    fn zipfian_counts_follow_zipfs_law() {
         let counts = counts(Distribution::Zipfian);
         let harmonic: f64 = (1..=1_000).map(|rank| f64::from(rank).powf(-0.99)).sum();
         for rank in [1, 2, 3, 10, 30] {
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_asks_the_same() {
+    fn the_same_seed_generates_the_same_operations() {
         let run = |seed: u32| {
             let mut workload = Workload::new(&args(&format!("bench --reads 0.3 --seed {seed}")), Plan::Mixed);
             (0..50).map(|index| format!("{:?}", workload.next(index))).collect::<Vec<_>>()

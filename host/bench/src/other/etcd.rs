@@ -16,7 +16,8 @@ pub(super) const PROGRAM: &str = "etcd";
 /// etcd keeps every version, and refuses puts at its quota. This is the largest one that its manual recommends.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-/// The fields that `PutRequest` and `RangeRequest` use here. A range of one key has no second field.
+/// The fields of etcd's `PutRequest` and `RangeRequest` that the benchmark uses. A range of one key leaves field 2
+/// empty.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Question {
     #[prost(bytes = "bytes", tag = "1")]
@@ -73,7 +74,7 @@ pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<S
     let members: Vec<String> = peer_ports.iter().map(|port| format!("m{port}={}", url(*port))).collect();
     for (&client, &peer) in client_ports.iter().zip(peer_ports) {
         let mut command = Command::new(PROGRAM);
-        // Such a variable could name the data directory or the members of a real cluster.
+        // Remove `ETCD_*` variables, which could point to the data directory or the members of a real cluster.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_")) {
             command.env_remove(name);
         }
@@ -88,7 +89,7 @@ pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<S
     servers.ready(all_read).await
 }
 
-/// A linearizable read needs a leader and a quorum.
+/// Whether every member serves a linearizable read, which needs a leader and a quorum.
 async fn all_read(addresses: &[String]) -> bool {
     for address in addresses {
         let Some(mut connection) = Connection::open(address).await else { return false };

@@ -18,7 +18,7 @@ enum Reply {
     Value,
     Null,
     Number(i64),
-    /// With its first word, such as `OOM`.
+    /// Holds the first word of the error, such as `OOM`.
     Error(String),
 }
 

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Time in which the servers must replicate.
+/// How long the servers may take to start and begin replicating.
 const START_MAX: Duration = Duration::from_secs(60);
 const START_POLL: Duration = Duration::from_millis(100);
 /// Lines of a server's log that an error shows.
