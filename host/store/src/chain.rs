@@ -1,19 +1,19 @@
-//! Adapters in front of an engine: each makes something else of the values on their way to it, and the same again on
-//! their way back.
+//! Runs values through a chain of storage adapters, such as compression and encryption, on their way to and from the
+//! engine.
 //!
-//! What passes through them is what users wrote: records, hints, and damaged records that are kept for people. The log,
-//! the small facts and the sums have nothing of users in them, and are written too often to pay for it.
+//! Only user data passes through the adapters: records, hints, and corrupt records that scrub has quarantined. The
+//! epoch log, the node's metadata and the digests contain no user data, and change too often to justify the cost.
 //!
-//! Guests have little memory, so no call takes more than [`CALL_BYTES`], and a long value goes in parts. How a value
-//! lies in the engine:
+//! Plugins have little memory, so a call gets at most [`CALL_BYTES`], and long values are split into parts. The engine
+//! stores a value in one of two formats:
 //!
 //! ```text
 //! 1, length, packed                      up to PART_BYTES
 //! 2, length, lengths of the packed parts, packed parts
 //! ```
 //!
-//! All lengths are varints. The first is the value's own: a call is bounded by what will come out of it, and what
-//! comes out is checked.
+//! All lengths are varints. The first is the length of the unpacked value. It bounds the output of a call in advance,
+//! and is checked after unpacking.
 
 use crate::engine::KEYS_END;
 use bytes::{BufMut, Bytes};
@@ -29,22 +29,22 @@ use std::sync::Arc;
 /// Longest part of a value, bytes.
 const PART_BYTES: usize = 1 << 20;
 
-/// Values of one call, bytes, before they are packed. Only the last one goes beyond.
+/// Limit of the total size of the unpacked values in one adapter call, bytes.
 const CALL_BYTES: usize = 1 << 20;
 
-/// Rows of a scan's first page, and of its later ones: each is twice as long as the one before.
+/// Rows in the first page of a scan (`MIN`). Each further page doubles in size, up to `MAX`.
 const PAGE_ROWS_MIN: usize = 16;
 const PAGE_ROWS_MAX: usize = 512;
 
-/// First byte of a value in one part, and of one in several.
+/// First byte of a stored value: `WHOLE` if it has one part, and `PARTS` if it has several.
 const WHOLE: u8 = 1;
 const PARTS: u8 = 2;
 
-/// The adapters of a store, the one nearest to the node first.
+/// The adapters of a store, in the order in which a write passes them.
 #[derive(Clone, Default)]
 pub(crate) struct Chain(Vec<Arc<dyn Adapt>>);
 
-/// One value that is to be packed or unpacked: its key, and what there is of it.
+/// A key and its packed value, as stored in the engine.
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
 impl Chain {
@@ -56,10 +56,10 @@ impl Chain {
         self.0.is_empty()
     }
 
-    /// Packs what passes through the adapters.
+    /// Replaces each value of `batch` that holds user data with the output of the adapters.
     ///
     /// # Errors
-    /// When an adapter fails: nothing of the batch may be written then.
+    /// If an adapter fails. The caller must then write nothing of the batch.
     pub(crate) fn pack(&self, mut batch: Batch) -> Result<Batch, StoreError> {
         if self.is_empty() {
             return Ok(batch);
@@ -118,7 +118,8 @@ impl Chain {
         self.walk(table, end, visit, &mut |visit| from.scan_back(table, start, end, visit))
     }
 
-    /// Unpacks what a scan of the engine visits, in either direction, and shows it.
+    /// Runs `scan` on the engine, unpacks its values page by page, and passes them to `visit`. Works in both
+    /// directions.
     fn walk(
         &self,
         table: Table,
@@ -149,7 +150,8 @@ impl Chain {
         }
     }
 
-    /// Shows a page of stored entries to a visitor, and says whether he wants more.
+    /// Unpacks a page of stored entries and passes them to `visit`. Returns `Break` if the visitor has stopped the
+    /// scan.
     fn show(
         &self,
         table: Table,
@@ -168,7 +170,8 @@ impl Chain {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// The value of each entry, or its bytes behind [`UNREADABLE`].
+    /// Unpacks the value of each entry. A value that can't be unpacked is returned as [`UNREADABLE`] plus its stored
+    /// bytes.
     fn unpack(&self, table: Table, entries: &[Entry<'_>]) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut calls = Calls::default();
         let stored: Vec<Option<Stored<'_>>> = entries.iter().map(|(_, stored)| Stored::read(stored)).collect();
@@ -194,7 +197,8 @@ impl Chain {
         let mut outcomes = vec![Unpacked::Whole; rows.len()];
         for adapter in self.0.iter().rev() {
             let found = adapter.unpack(rows).map_err(failed)?;
-            // What one of them could not read makes no sense to the next.
+            // Keep the first failure of each row. Later adapters get garbage for that row, so their results mean
+            // nothing.
             for (outcome, found) in outcomes.iter_mut().zip(found) {
                 *outcome = if *outcome == Unpacked::Whole { found } else { *outcome };
             }
@@ -217,7 +221,7 @@ fn covers(table: Table, key: &[u8]) -> bool {
     is_users && key < KEYS_END
 }
 
-/// Whether a scan that ends there may meet values that pass through the adapters.
+/// Whether a scan of `table` up to `end` can include values that pass through the adapters.
 fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     match table {
         Table::Records | Table::Hints => true,
@@ -226,7 +230,7 @@ fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     }
 }
 
-/// Parts of a value of so many bytes. An empty value is one.
+/// Number of parts of a value with a length of `bytes`. An empty value has one part.
 fn parts_of(bytes: usize) -> usize {
     bytes.div_ceil(PART_BYTES).max(1)
 }
@@ -235,16 +239,16 @@ fn split(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..parts_of(value.len())).map(|i| &value[i * PART_BYTES..value.len().min((i + 1) * PART_BYTES)])
 }
 
-/// Rows, split into calls.
+/// Groups the parts of values into adapter calls of bounded size.
 #[derive(Default)]
 struct Calls {
     calls: Vec<Rows>,
-    /// Bytes of the values in the last one, when they are not packed.
+    /// Unpacked size of the parts in the last call, bytes.
     bytes: usize,
 }
 
 impl Calls {
-    /// Adds the parts of a value that has `bytes` in all when it is not packed.
+    /// Adds the parts of a value whose unpacked length is `bytes`.
     fn add_parts<'a>(&mut self, table: Table, key: &[u8], parts: impl Iterator<Item = &'a [u8]>, bytes: usize) {
         let count = parts_of(bytes);
         for (i, part) in parts.enumerate() {
@@ -270,7 +274,7 @@ impl Calls {
     }
 }
 
-/// What an engine keeps for a value of so many bytes.
+/// Encodes packed `parts` in the stored format. `bytes` is the length of the unpacked value.
 fn join(bytes: usize, parts: &[&[u8]]) -> Bytes {
     const HEAD_BYTES: usize = 16;
     let all: usize = parts.iter().map(|part| part.len()).sum();
@@ -284,21 +288,22 @@ fn join(bytes: usize, parts: &[&[u8]]) -> Bytes {
     out.into()
 }
 
-/// What an engine gave back, in parts that are still packed.
+/// A value from the engine, split into its parts, which are still packed.
 struct Stored<'a> {
+    /// Length of the unpacked value.
     bytes: usize,
     parts: Vec<&'a [u8]>,
 }
 
 impl<'a> Stored<'a> {
-    /// None when no value lies so.
+    /// Parses the stored format. Returns `None` if the bytes are malformed.
     fn read(stored: &'a [u8]) -> Option<Self> {
         let (kind, mut at) = stored.split_first()?;
         let bytes = get_varint(&mut at)?;
         let count = parts_of(bytes);
         match (*kind, count) {
             (WHOLE, 1) => Some(Self { bytes, parts: vec![at] }),
-            // Each part has a length of its own.
+            // Each part needs at least one byte for its length, which bounds `count`.
             (PARTS, 2..) if count <= at.len() => {
                 let lengths: Vec<usize> = (0..count).map(|_| get_varint(&mut at)).collect::<Option<_>>()?;
                 let mut parts = Vec::with_capacity(count);
@@ -313,9 +318,10 @@ impl<'a> Stored<'a> {
         }
     }
 
-    /// The value, from what became of its parts. None where they are not whole.
+    /// Concatenates the unpacked parts. Returns `None` if a part could not be unpacked, or the total length is wrong.
     ///
-    /// A foreign part is damage as well: who has another key, or another form, does not open the directory.
+    /// A part with a foreign key or format counts as corrupt too: with the wrong key or format, the store would not
+    /// have opened.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
         let mut whole = true;
@@ -327,7 +333,7 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// Bytes of the value that lies so.
+/// Reads the length of the unpacked value from the header of a stored value.
 fn unpacked_bytes(stored: &[u8]) -> Option<usize> {
     let (_, mut at) = stored.split_first()?;
     get_varint(&mut at)
@@ -359,13 +365,13 @@ fn get_varint(at: &mut &[u8]) -> Option<usize> {
 #[derive(Default)]
 struct Page {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Of the values, when they are unpacked.
+    /// Total size of the values after unpacking, bytes.
     bytes: usize,
     rows_max: usize,
 }
 
 impl Page {
-    /// Takes an entry; false when the page is full.
+    /// Adds an entry. Returns false if the page is full afterwards.
     fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes = self.bytes.saturating_add(value.len().max(unpacked_bytes(value).unwrap_or(0)));
         self.entries.push((key.to_vec(), value.to_vec()));
@@ -379,7 +385,7 @@ impl Page {
     }
 }
 
-/// A store behind adapters.
+/// A store whose values pass through a chain of adapters.
 pub(crate) struct Adapted<S> {
     store: S,
     chain: Chain,
@@ -419,7 +425,7 @@ impl<S: Store> Store for Adapted<S> {
     }
 }
 
-/// A frozen view behind adapters.
+/// A snapshot whose values pass through a chain of adapters.
 struct View<'a> {
     view: Box<dyn Read + Send + 'a>,
     chain: &'a Chain,
@@ -447,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_of_an_engine_make_it_panic(bytes in vec(any::<u8>(), 0..60), kind in 0..4_u8) {
+        fn parsing_arbitrary_stored_bytes_never_panics(bytes in vec(any::<u8>(), 0..60), kind in 0..4_u8) {
             let bytes = [&[kind][..], &bytes].concat();
             if let Some(stored) = Stored::read(&bytes) {
                 prop_assert_eq!(stored.parts.len(), parts_of(stored.bytes));
@@ -456,18 +462,18 @@ mod tests {
         }
 
         #[test]
-        fn what_is_joined_is_read_in_the_same_parts(
+        fn the_stored_format_round_trips(
             rest in 0..PART_BYTES, parts in vec(vec(any::<u8>(), 0..30), 1..9),
         ) {
             let bytes = (parts.len() - 1) * PART_BYTES + rest.max(1);
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
             let joined = join(bytes, &parts);
-            let stored = Stored::read(&joined).expect("it was joined here");
+            let stored = Stored::read(&joined).expect("`join` writes a valid format");
             prop_assert_eq!((stored.bytes, stored.parts), (bytes, parts));
         }
 
         #[test]
-        fn a_length_is_read_as_it_was_put(length in any::<u32>(), shift in 0..32) {
+        fn a_varint_round_trips(length in any::<u32>(), shift in 0..32) {
             let length = length as usize >> shift;
             let mut bytes = Vec::new();
             put_varint(&mut bytes, length);

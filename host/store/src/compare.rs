@@ -1,4 +1,4 @@
-//! Two stores side by side, a page of a table at a time.
+//! Compares a store with its shadow, one page of a table at a time.
 
 use bytes::Bytes;
 use mks_logic::port::{Read, StoreError, Table};
@@ -6,30 +6,28 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::ControlFlow;
 
-/// An entry that the store and its shadow do not have alike.
+/// An entry that differs between the primary store and its shadow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The table that it belongs to.
     pub table: Table,
-    /// Its key, as the engines have it.
+    /// The key as the engines store it.
     pub key: Vec<u8>,
-    /// What is not alike.
     pub how: How,
 }
 
-/// See [`Difference::how`].
+/// How an entry differs between the primary store and its shadow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// The store has it, and the shadow does not.
+    /// Only the primary store has the key.
     Missing,
-    /// The shadow has it, and the store does not.
+    /// Only the shadow has the key.
     Extra,
-    /// Both have it, with other values.
+    /// Both stores have the key, with different values.
     Other,
 }
 
 impl How {
-    /// In words, for people and scripts.
+    /// The description in human-readable and JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -46,16 +44,16 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Where a walk through all tables is.
+/// The position of a scan through all tables.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Place {
     table: usize,
-    /// The first key that it has not seen.
+    /// The first key of the next page.
     start: Vec<u8>,
 }
 
 impl Place {
-    /// The table that comes next; none behind the last one.
+    /// The table of the next page, or `None` after the last table.
     pub(crate) fn table(&self) -> Option<Table> {
         Table::ALL.get(self.table).copied()
     }
@@ -64,7 +62,7 @@ impl Place {
         &self.start
     }
 
-    /// Goes on behind `last`; none: with the next table.
+    /// Moves the cursor to just after the key `last`. With `None`, moves it to the start of the next table.
     pub(crate) fn go_behind(&mut self, last: Option<&[u8]>) {
         self.start.clear();
         match last {
@@ -77,18 +75,18 @@ impl Place {
     }
 }
 
-/// Entries of a table that follow each other.
+/// Consecutive entries of a table.
 pub(crate) struct Page {
     pub(crate) entries: Vec<(Bytes, Bytes)>,
     pub(crate) bytes: u64,
-    /// None: the table ends here.
+    /// The last key of a full page. `None` if the scan reached the end of the table.
     pub(crate) last: Option<Bytes>,
 }
 
-/// Entries from a key on: as many as have `bytes_max` together, and at least one unless there is none.
+/// Reads entries from `start` on, until they total `bytes_max` or the table ends. The last entry may exceed the limit.
 ///
 /// # Errors
-/// What reading met.
+/// If the scan fails.
 pub(crate) fn page(from: &dyn Read, table: Table, start: &[u8], bytes_max: u64) -> Result<Page, StoreError> {
     let mut page = Page { entries: Vec::new(), bytes: 0, last: None };
     from.scan(table, start, None, &mut |key, value| {
@@ -103,22 +101,22 @@ pub(crate) fn page(from: &dyn Read, table: Table, start: &[u8], bytes_max: u64) 
     Ok(page)
 }
 
-/// One of two stores.
+/// Which of the two compared stores an error came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Store,
     Shadow,
 }
 
-/// What a comparison of one page found.
+/// The result of comparing one page.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
-    /// Entries that one of the two has, or both.
+    /// Number of keys that are in at least one of the two stores.
     pub(crate) entries: u64,
     pub(crate) differing: Vec<Difference>,
 }
 
-/// Compares the entries at `place`, about `bytes_max` of each side, and moves it behind them.
+/// Compares about `bytes_max` of each store at `cursor`, and advances the cursor.
 ///
 /// # Errors
 /// Which side could not be read, and why.
@@ -132,7 +130,7 @@ pub(crate) fn compare(
     let Some(table) = place.table() else { return Ok(compared) };
     let ours = page(store, table, place.start(), bytes_max).map_err(|e| (Side::Store, e))?;
     let theirs = page(shadow, table, place.start(), bytes_max).map_err(|e| (Side::Shadow, e))?;
-    // Behind it one of the two was not read yet.
+    // Compare only up to the end of the shorter page. Beyond that key, one of the stores has not been read yet.
     let last = ours.last.iter().chain(&theirs.last).min().cloned();
     let seen = |(key, _): &(Bytes, Bytes)| last.as_ref().is_none_or(|last| key <= last);
     let mut ours = ours.entries.into_iter().filter(seen).peekable();
@@ -174,7 +172,7 @@ mod tests {
             key: (*key).into(),
             value: (*value).into(),
         };
-        memory.write(entries.iter().map(put).collect()).expect("memory takes everything");
+        memory.write(entries.iter().map(put).collect()).expect("the memory engine never fails");
         memory
     }
 

@@ -1,15 +1,15 @@
-//! An engine that runs in the sandbox: its files are served here, and its calls come one at a time.
+//! Runs a WebAssembly plugin as the storage engine. The host provides the plugin's files and serializes all calls to
+//! it.
 //!
-//! What is done for it, because the wall would make it dear or could not be trusted to do it:
-//! - *Durability.* The guest leaves each batch in its files, and an fsync of all that were written to happens beside
-//!   its other calls. So nobody who reads waits for a disk that somebody else syncs.
-//! - *Maintenance* comes in slices from a thread of its own, which rests as long as each slice took.
+//! The host takes over two tasks that would be slow in the sandbox, or that it does not trust a plugin with:
+//! - *Durability.* The plugin writes each batch to its files, and the host syncs them concurrently with other calls. So
+//!   reads never wait for a writer's fsync.
+//! - *Maintenance.* A host thread calls the plugin for one slice of work at a time, and then pauses as long as the
+//!   slice took.
 //!
-//! A guest that traps or takes too long is thrown away, and that is the end of the store, as a failed fsync is. To
-//! open its files in a new instance at once would be safe for what they hold. But nobody could say whether the batch
-//! of that call is in them, the views that others read are gone with the old instance, and what brought it down would
-//! most likely do so again. A node that starts again does the same, once, in the one way that is tested, and its peers
-//! cover for it.
+//! A trap or a timeout of the plugin stops the store, like a failed fsync. A new instance could safely open the files.
+//! But the outcome of the last batch would be unknown, open snapshots would be lost, and the fault would probably
+//! recur. A restart of the node recovers on the one tested path, and other replicas serve requests meanwhile.
 
 mod directory;
 
@@ -28,11 +28,11 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How long after its work was done a guest is asked whether there is more, and how long after it failed.
+/// Pause before the next maintenance call when the plugin has no work left (`EVERY`), and after an error (`RETRY`).
 const MAINTAIN_EVERY: Duration = Duration::from_millis(100);
 const MAINTAIN_AGAIN: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// A storage engine that runs as a plugin in the sandbox.
 pub(crate) struct Component {
     name: &'static str,
     directory: PathBuf,
@@ -44,7 +44,7 @@ pub(crate) struct Component {
 struct Shared {
     guest: Mutex<Box<dyn GuestEngine>>,
     files: Arc<Directory>,
-    /// What the guest said last: of the pressure, the bits.
+    /// The record count and the pressure that the plugin last reported. `pressure` holds the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
     closes: Mutex<bool>,
@@ -52,7 +52,7 @@ struct Shared {
 }
 
 impl Component {
-    /// Starts the engine on `directory`, which is made for a new one.
+    /// Starts a plugin instance on `directory`. With [`OpenMode::Create`], the directory is created first.
     pub(crate) fn open(
         (name, code): (&'static str, &dyn StartEngine),
         (directory, birth): (&Path, Birth),
@@ -93,7 +93,7 @@ impl Drop for Component {
     }
 }
 
-/// Lets the guest do what can wait, until the store is closed or the engine has failed.
+/// Calls the plugin's maintenance function in a loop, until the store is closed or the engine has failed.
 fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
     let mut pause = MAINTAIN_EVERY;
     loop {
@@ -104,7 +104,7 @@ fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
         }
         let began = Instant::now();
         let maintained = shared.ask(|guest| guest.maintain(room.look()));
-        // The guest may have ignored it.
+        // The plugin may have ignored a failed fsync.
         if shared.files.has_failed() {
             return Err(StoreError::Fatal("an fsync has failed".into()));
         }
@@ -124,14 +124,14 @@ fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
 }
 
 impl Shared {
-    /// A call that changes something, and what the guest says of itself after it.
+    /// Makes a call that changes the plugin's state, and then refreshes the cached record count and pressure.
     fn ask<T>(&self, call: impl FnOnce(&mut dyn GuestEngine) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let mut guest = lock(&self.guest);
         let answer = call(&mut **guest);
         if matches!(answer, Err(StoreError::Fatal(_))) {
             return answer;
         }
-        // Also after a failure: it may be one that lets the pressure go.
+        // Refresh after an error too, because a failed call may have lowered the pressure.
         let (records, pressure) = guest.figures()?;
         self.records.store(records, Ordering::Relaxed);
         self.pressure.store(pressure.to_bits(), Ordering::Relaxed);
@@ -143,7 +143,7 @@ impl Shared {
     }
 }
 
-/// A view that the guest keeps until this is dropped.
+/// A snapshot inside the plugin. Dropping this handle closes the snapshot.
 struct View<'a> {
     shared: &'a Shared,
     number: Result<u32, StoreError>,
@@ -167,7 +167,7 @@ impl Read for View<'_> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
         let (number, mut start) = (self.number.clone()?, start.to_vec());
         loop {
-            // Nobody waits for the guest while the visitor is at work.
+            // The plugin is locked only to fetch a page, so the visitor does not block other calls.
             let Page { rows, is_last } = lock(&self.shared.guest).page(number, table, &start, end)?;
             for (key, value) in rows.names().zip(rows.iter()) {
                 if visit(key, value).is_break() {

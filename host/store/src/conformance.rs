@@ -1,7 +1,7 @@
-//! What every engine, and every adapter in front of one, has to do. Behind the feature `conformance`.
+//! The conformance test suite for storage engines and adapters. It needs the feature `conformance`.
 //!
-//! A check panics with the claim that does not hold. [`behaves`] wants an empty store and needs no disk;
-//! [`survives_reopening`] opens one directory again and again.
+//! A failed check panics with the violated claim. [`behaves`] needs only empty stores, which may be in memory.
+//! [`survives_reopening`] opens one directory repeatedly.
 
 use crate::engine::{KEY_BYTES_MAX, KEYS_END};
 use bytes::Bytes;
@@ -14,19 +14,19 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread;
 
-/// Random histories that each store is taken through.
+/// Number of random operation sequences that each store is tested with.
 const HISTORIES: u32 = 24;
 
-/// A value that engines with value separation keep apart.
+/// Size of a value that is large enough for key-value separation.
 const LARGE_BYTES: usize = 6_000;
 
-/// What a store holds, as a map per table.
+/// The contents of a store: the value for each table and key.
 pub type Contents = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 
-/// All checks that need no second opening. `empty` returns an empty store each time.
+/// Runs all checks that do not reopen a store. `empty` must return a new, empty store on each call.
 ///
 /// # Panics
-/// When the store breaks a promise.
+/// If the store fails a check.
 pub fn behaves(empty: &dyn Fn() -> Arc<dyn Store>) {
     agrees_with_a_map(&*empty());
     scans_in_order_within_bounds_until_told_to_stop(&*empty());
@@ -36,15 +36,16 @@ pub fn behaves(empty: &dyn Fn() -> Arc<dyn Store>) {
     large_values_come_and_go(&*empty());
 }
 
-/// What was synced is there after closing and opening. `open` opens the same directory each time, empty at first.
+/// Checks that all writes survive closing and reopening. `open` must open the same, initially empty directory on each
+/// call.
 ///
 /// # Panics
-/// When the store breaks a promise.
+/// If the store fails a check.
 pub fn survives_reopening(open: &dyn Fn() -> Arc<dyn Store>) {
     let mut expected = Contents::new();
     for round in 0..4_u32 {
         let store = open();
-        assert_eq!(contents(&*store), expected, "what was closed is there at opening {round}");
+        assert_eq!(contents(&*store), expected, "all writes are present after reopening, in round {round}");
         for n in 0..200_u32 {
             let value = vec![round as u8; (n as usize % 7) * 1_000];
             let mut batch = vec![put(Table::Records, &key(n * (round + 1) % 300), &value)];
@@ -59,21 +60,21 @@ pub fn survives_reopening(open: &dyn Fn() -> Arc<dyn Store>) {
             store.apply(batch, durability).expect("a good batch is applied");
         }
     }
-    assert_eq!(contents(&*open()), expected, "what was closed is there at the last opening");
+    assert_eq!(contents(&*open()), expected, "all writes are present after the last reopening");
 }
 
-/// Everything in `view`.
+/// Reads all entries of all tables in `view`.
 ///
 /// # Panics
-/// When it can't be read, or keys come out of order.
+/// If a read fails, or keys come out of order.
 pub fn contents(view: &dyn Read) -> Contents {
     read_all(view).expect("the tables can be read")
 }
 
-/// Everything in `view`, or the error that reading it met.
+/// Reads all entries of all tables in `view`, and returns a read error instead of panicking.
 ///
 /// # Errors
-/// What the store answered.
+/// If a scan fails.
 ///
 /// # Panics
 /// When keys come out of order.
@@ -82,7 +83,7 @@ pub fn read_all(view: &dyn Read) -> Result<Contents, StoreError> {
     for table in Table::ALL {
         view.scan(table, &[], None, &mut |key, value| {
             let last = all.last_key_value().filter(|((of, _), _)| *of == table);
-            assert!(last.is_none_or(|((_, last), _)| last.as_slice() < key), "a scan goes upwards");
+            assert!(last.is_none_or(|((_, last), _)| last.as_slice() < key), "a scan returns keys in ascending order");
             all.insert((table, key.to_vec()), value.to_vec());
             ControlFlow::Continue(())
         })?;
@@ -90,7 +91,7 @@ pub fn read_all(view: &dyn Read) -> Result<Contents, StoreError> {
     Ok(all)
 }
 
-/// What `batch` does to a map.
+/// Applies `batch` to the reference model `contents`.
 pub fn play(contents: &mut Contents, batch: &Batch) {
     for change in batch {
         match change {
@@ -129,7 +130,7 @@ fn clear(store: &dyn Store) {
     store.apply(batch, Durability::Os).expect("everything can be deleted");
 }
 
-/// One step of a history.
+/// One operation of a random test sequence.
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Batch, Durability),
@@ -142,7 +143,8 @@ fn any_table() -> impl Strategy<Value = Table> {
     select(Table::ALL.to_vec())
 }
 
-/// Short keys of few letters, so that histories meet the same key again, and the edges of the byte order.
+/// Generates short keys from a small alphabet, so that operations often hit the same key. The alphabet includes the
+/// lowest and highest bytes.
 fn any_key() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(select(vec![0_u8, 1, b'a', b'b', 0xfe, 0xff]), 1..4)
 }
@@ -218,7 +220,7 @@ fn follow(store: &dyn Store, steps: &[Step]) -> Result<(), TestCaseError> {
                 };
                 let scanned = store.scan_back(*table, start, end.as_deref(), &mut visit);
                 scanned.map_err(|e| TestCaseError::fail(e.to_string()))?;
-                prop_assert!(want.into_iter().rev().eq(back), "a scan backwards shows the same, the last key first");
+                prop_assert!(want.into_iter().rev().eq(back), "a reverse scan returns the same entries in reverse");
             }
             Step::Freeze => frozen.push((store.snapshot(), model.clone())),
         }
@@ -243,16 +245,16 @@ fn scans_in_order_within_bounds_until_told_to_stop(store: &dyn Store) {
         seen
     };
     let keys = |from, to| (from..to).map(key).collect::<Vec<_>>();
-    assert_eq!(scan(&key(10), Some(&key(20)), usize::MAX), keys(10, 20), "the start belongs to it, the end does not");
-    assert_eq!(scan(&key(95), None, usize::MAX), keys(95, 100), "no end is the end of the table");
+    assert_eq!(scan(&key(10), Some(&key(20)), usize::MAX), keys(10, 20), "the start is inclusive, the end exclusive");
+    assert_eq!(scan(&key(95), None, usize::MAX), keys(95, 100), "without an end, a scan reads the rest of the table");
     assert_eq!(scan(b"", None, 7), keys(0, 7), "`Break` ends the scan");
-    assert_eq!(scan(&key(20), Some(&key(10)), usize::MAX), keys(0, 0), "a range upside down is empty");
+    assert_eq!(scan(&key(20), Some(&key(10)), usize::MAX), keys(0, 0), "an inverted range is empty");
     store
         .scan(Table::Records, b"", None, &mut |key, _| {
             store.apply(vec![delete(Table::Records, key)], Durability::Os).expect("a visitor may write");
             ControlFlow::Continue(())
         })
-        .expect("a scan goes on while its table changes");
+        .expect("a scan continues while its table changes");
     assert_eq!(scan(b"", None, usize::MAX), keys(0, 0), "the visitor saw every key once");
 }
 
@@ -306,7 +308,7 @@ fn writers_who_wait_together_all_land(store: &Arc<dyn Store>) {
     assert_eq!(stats.batches, u64::from(WRITERS * BATCHES), "every batch is counted");
     assert!(stats.fsyncs <= stats.batches, "no batch costs two fsyncs: {stats:?}");
     store.apply(Batch::new(), Durability::Sync).expect("an empty batch is a barrier");
-    assert_eq!(store.stats().batches, stats.batches, "an empty batch is no batch");
+    assert_eq!(store.stats().batches, stats.batches, "an empty batch is not counted");
 }
 
 fn large_values_come_and_go(store: &dyn Store) {

@@ -1,15 +1,15 @@
-//! The directory of a store: where its parts lie, and the marker that says what made it.
+//! The layout of a store's directory, and the marker file that names the engine and adapters which wrote it.
 //!
 //! ```text
 //! directory/
-//! ├── lock        held while the store is open; names the process
-//! ├── building/   a store that is being made, or one that has had its day; swept away at the next opening
-//! ├── replaced/   the store of another engine, until the one that took its place has opened: see `swap`
-//! ├── live/       renamed from `building` when all of it is on the disk
-//! │   ├── marker      format and engine
-//! │   ├── floor       see `floor`
+//! ├── lock        locked while the store is open; contains the process id
+//! ├── building/   a store that is being created or deleted; removed at the next start
+//! ├── replaced/   the previous store after a migration, until the new store has opened: see `swap`
+//! ├── live/       the current store; renamed from `building` after all its files are synced
+//! │   ├── marker      format, engine and adapters
+//! │   ├── floor       number of the last synced beacon: see `beacons`
 //! │   └── engine/     the engine's own files
-//! └── shadow/     a second store, laid out in the same way: see `shadow`
+//! └── shadow/     the store of the shadow engine, with the same layout: see `shadow`
 //! ```
 
 use crate::component::Component;
@@ -29,10 +29,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// What the marker says before the name of such an engine.
+/// Prefix of the engine name in the marker file if the engine is a plugin.
 const COMPONENT: &str = "component ";
 
-/// Free space that a store leaves on the disk, bytes: `reserve_bytes`, or more where its engine needs it.
+/// Free space that a store must leave on the disk, bytes: `reserve_bytes`, or more if fjall's compactions need more.
 pub(crate) fn reserve(options: &Options) -> u64 {
     match options.engine {
         Engine::Fjall if options.reserve_bytes > 0 => options.reserve_bytes.max(fjall::compaction_bytes(options)),
@@ -54,7 +54,7 @@ fn start(options: &Options, directory: &Path, birth: Birth) -> Result<Box<dyn Na
     }
 }
 
-/// The directory that is being opened.
+/// The root directory of a store, with helpers that turn I/O errors into [`OpenError`]s.
 pub(crate) struct Home<'a> {
     pub(crate) directory: &'a Path,
 }
@@ -87,7 +87,7 @@ impl Home<'_> {
         path.try_exists().map_err(|e| self.io(&e))
     }
 
-    /// Gives a store in this directory another name, durably.
+    /// Renames a subdirectory and syncs the root directory.
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), OpenError> {
         fs::rename(from, to).and_then(|()| files::sync_directory(self.directory)).map_err(|e| self.io(&e))
     }
@@ -109,7 +109,7 @@ impl Home<'_> {
         }
     }
 
-    /// Starts the engine that made `store`, if it holds all that the disk had promised to keep.
+    /// Opens the engine in the subdirectory `store`. Fails if its beacons show that the disk has lost synced data.
     pub(crate) fn start(
         &self,
         store: &Path,
@@ -122,8 +122,10 @@ impl Home<'_> {
         Ok((engine, floor))
     }
 
-    /// Makes a store next to where it will live, with whatever `fill` puts into it, all of it on the disk. An engine
-    /// that is killed while it makes its files may never open them again; here the half-made ones are swept away.
+    /// Creates a store in `building/`, lets `fill` write to it, and syncs all its files.
+    ///
+    /// An engine that is killed while it creates its files may be unable to open them. Leftovers in `building/` are
+    /// simply deleted, so that case never affects `live/`.
     pub(crate) fn build<T>(
         &self,
         asked: Asked<'_>,
@@ -147,7 +149,7 @@ impl Home<'_> {
     }
 }
 
-/// The file that says what made the directory: `name = value` lines.
+/// The file of `name = value` lines that records the format, engine, adapters and memtable size of a store.
 #[derive(Debug)]
 pub(crate) struct Marker {
     pub(crate) stack: Stack,
@@ -157,7 +159,7 @@ pub(crate) struct Marker {
 impl Marker {
     const FILE: &str = "marker";
 
-    /// The options with what was settled when the store was made.
+    /// Returns `options` with the engine and memtable size that the store was created with.
     pub(crate) fn tune(&self, options: &Options) -> Options {
         Options { engine: self.stack.engine, memtable_bytes: self.memtable_bytes, ..options.clone() }
     }
@@ -197,7 +199,7 @@ impl Marker {
             (Some(engine), Some(memtable_bytes))
                 if found == FORMAT_COMPONENT || ((found == FORMAT_ADAPTED) != forms.is_empty() && found > 0) =>
             {
-                // `memory` makes no directories.
+                // The memory engine never creates a directory, so no valid marker names it.
                 let known = match engine.strip_prefix(COMPONENT).filter(|_| found == FORMAT_COMPONENT) {
                     Some(name) => Engine::component(name).ok(),
                     None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),
@@ -215,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_reserve_is_what_the_default_tables_need() {
+    fn the_default_reserve_equals_what_compactions_need_by_default() {
         let little = Options { reserve_bytes: 1, ..Options::default() };
         assert_eq!(reserve(&little), Options::default().reserve_bytes);
     }

@@ -1,4 +1,4 @@
-//! The last word of a batch on each key, for engines that can't take changes one after the other.
+//! Collapses a batch into one final change per key, for engines that can't apply the changes of a batch in order.
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, StoreError, Table};
@@ -8,17 +8,19 @@ use std::ops::ControlFlow;
 /// Most stored keys that one `DeleteRange` may cover on an engine without range tombstones.
 pub const RANGE_DELETE_KEYS_MAX: usize = 100_000;
 
-/// Per key the value to set, or `None` to remove it.
+/// The final change of each key: the value to set, or `None` to delete the key.
 pub(crate) type Effects = BTreeMap<(Table, Bytes), Option<Bytes>>;
 
 /// Lists the stored keys of a table in `start..end` until the visitor breaks.
 pub(crate) type ListKeys<'a> =
     &'a dyn Fn(Table, &[u8], &[u8], &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError>;
 
-/// Plays `batch` in order. The caller keeps other writers away until the effects are applied.
+/// Applies the changes of `batch` in order to a map, and expands each range delete into single deletes.
+///
+/// The caller must exclude other writers until it has committed the result.
 ///
 /// # Errors
-/// When `list` fails, or a range holds more than [`RANGE_DELETE_KEYS_MAX`] keys.
+/// If `list` fails, or a range holds more than [`RANGE_DELETE_KEYS_MAX`] keys.
 pub(crate) fn settle(batch: Batch, list: ListKeys<'_>) -> Result<Effects, StoreError> {
     let mut effects = Effects::new();
     for change in batch {

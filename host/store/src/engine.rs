@@ -1,4 +1,4 @@
-//! What the guard asks of an engine, and the rules for keys and values that hold for all of them.
+//! The trait that every storage engine implements, and the limits on keys and values that apply to all engines.
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Read, StoreError};
@@ -11,57 +11,59 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Longest value, bytes.
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
 
-/// Keys from here on are the store's own.
+/// Exclusive upper bound of callers' keys. Keys from here on are reserved for the store, which keeps its beacons there.
 pub const KEYS_END: &[u8] = &[0xff; 16];
 
-/// What a batch costs beside its keys and values, bytes per change: enough to make a flood of deletes count.
+/// Overhead counted for each change in addition to its key and value, bytes. It lets a flood of deletes be throttled.
 const CHANGE_BYTES: usize = 64;
 
-/// An engine that is filled must not be closer to stopping its writers than this.
+/// A bulk copy pauses while the [`Engine::pressure`] of its target is above this value.
 const PRESSURE_MAX: f64 = 0.5;
 
-/// How long an engine may flush nothing before it is given up, and how often it is asked.
+/// How long a bulk copy waits for a stalled engine before it fails.
 const HALT_MAX: Duration = Duration::from_secs(30);
+/// How often a waiting bulk copy polls the pressure of the engine.
 const HALT_LOOK: Duration = Duration::from_millis(2);
 
-/// Whether an engine finds its files or makes them.
+/// Whether an engine creates its files or opens existing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Birth {
-    /// It makes them: the directory does not exist.
+    /// The engine's directory does not exist yet.
     New,
-    /// It finds them: anything missing is damage.
+    /// The engine's files must exist. A missing file is corruption.
     Old,
 }
 
-/// A native engine. Everything that all engines have in common is done by [`crate::guard::Guard`] in front of it.
+/// A storage engine. [`crate::guard::Guard`] wraps it and implements the behaviour that all engines share.
 pub(crate) trait Engine: Read + Send + Sync {
-    /// Its name, as in [`crate::Engine::name`].
+    /// The engine's name, as in [`crate::Engine::name`].
     fn name(&self) -> &'static str;
 
-    /// Applies `batch` as one, as far as the operating system. The guard calls it from one thread at a time.
+    /// Applies `batch` atomically and passes it to the operating system, without an fsync. The guard serializes calls.
     ///
     /// # Errors
-    /// [`StoreError::Fatal`] when the state is unknown from now on; after any other error nothing was applied.
+    /// [`StoreError::Fatal`] if the engine's state is unknown after the failure. After any other error, nothing was
+    /// applied.
     fn write(&self, batch: Batch) -> Result<(), StoreError>;
 
     /// One fsync that covers every earlier [`Self::write`].
     ///
     /// # Errors
-    /// All of them are the end of the store, whatever their kind.
+    /// Any error stops the store, whatever its kind.
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// Whether the engine's own threads still work.
+    /// Checks the engine's background threads.
     ///
     /// # Errors
-    /// [`StoreError::Fatal`] after one of them has failed.
+    /// [`StoreError::Fatal`] if a background thread has failed.
     fn check(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// A frozen view. It may show a part of a batch that is being written.
+    /// Takes a snapshot. If a batch is being written concurrently, the snapshot may contain a part of it.
     fn view(&self) -> Box<dyn Read + Send + '_>;
 
-    /// How close writers are to being stopped by the engine: 0 far away, 1 there.
+    /// How close the engine is to a write stall: 0 means no backlog, and at 1 writers must wait.
     fn pressure(&self) -> f64;
 
     /// Keys in the records table, estimated.
@@ -71,10 +73,10 @@ pub(crate) trait Engine: Read + Send + Sync {
     fn disk_bytes(&self) -> u64;
 }
 
-/// Waits until an engine takes more without being held back: for writers with no guard in front of them.
+/// Blocks until the engine's write backlog is small. Migrations and the shadow use this, as no guard throttles them.
 ///
 /// # Errors
-/// [`StoreError::Io`] when it flushes nothing for too long.
+/// [`StoreError::Io`] if the backlog stays high for [`STALL_MAX`].
 pub(crate) fn wait_for(engine: &dyn Engine) -> Result<(), StoreError> {
     let halted = Instant::now();
     while engine.pressure() > PRESSURE_MAX {
@@ -86,10 +88,10 @@ pub(crate) fn wait_for(engine: &dyn Engine) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Bytes that `batch` will cost a write buffer.
+/// Validates `batch`, and returns the bytes that it will take in a memtable.
 ///
 /// # Errors
-/// [`StoreError::Io`] when a key or value breaks the rules of the crate.
+/// [`StoreError::Io`] if a key is empty, too long or reserved, or if a value is too long.
 pub(crate) fn weigh(batch: &Batch) -> Result<u64, StoreError> {
     let mut bytes = 0;
     for change in batch {
@@ -122,7 +124,7 @@ fn check_key(key: &Bytes) -> Result<(), StoreError> {
     Err(StoreError::Io(why))
 }
 
-/// `start..end` as the engines take it: nothing when it is empty, and never the store's own keys.
+/// Limits `start..end` to keys below [`KEYS_END`]. Returns `None` if the resulting range is empty.
 pub(crate) fn clamp<'a>(start: &'a [u8], end: Option<&'a [u8]>) -> Option<(&'a [u8], &'a [u8])> {
     let end = end.map_or(KEYS_END, |end| end.min(KEYS_END));
     (start < end).then_some((start, end))

@@ -1,139 +1,125 @@
-//! Why a store can't be opened.
+//! Errors from opening a store.
 
 use crate::options::{BUILT, Engine};
 use crate::stack::{FORMAT_COMPONENT, Stack};
 use std::path::{Path, PathBuf};
 
-/// Why a store can't be opened. What it held is there as before; a birth, or a move to another engine, begins anew
-/// next time.
+/// Why a store can't be opened. The stored data is unchanged. An interrupted creation or migration restarts at the next
+/// attempt.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// This binary does not have the engine.
+    /// This binary was built without the requested engine.
     #[error(
         "this binary was built without the engine {0} (it has: {built}). Build it with `cargo build --release \
          --features {0}`, or choose another engine",
         built = BUILT.iter().map(|engine| engine.name()).collect::<Vec<_>>().join(", ")
     )]
     NotBuilt(Engine),
-    /// The configuration does not name the component of the engine that has the data.
+    /// The data belongs to a plugin engine, and the configuration does not name that plugin.
     #[error("{} has data of the storage engine {engine}, a component that is not part of this binary. Name its file in \
         storage.adapter, or in storage.previous_adapters to copy the data to another engine", directory.display())]
     NoComponent {
-        /// The directory.
         directory: PathBuf,
-        /// The engine.
         engine: Engine,
     },
-    /// Another process has the directory open, or this one has twice.
+    /// The directory is already open, in another process or in this one.
     #[error("{} is in use by {}; stop that process, or give this node another directory", directory.display(),
         process.map_or("another process".into(), |id| format!("process {id}")))]
     Locked {
-        /// The directory.
         directory: PathBuf,
-        /// The process that has it open, if its id is known.
+        /// The id of the process that holds the lock, if known.
         process: Option<u32>,
     },
-    /// The directory has data of another engine, which this binary does not have.
+    /// The directory was written by an engine that this binary lacks, so its data can't be migrated.
     #[error("{} has data of {found}, an engine that is not part of this binary, so they can't be copied to {asked}. \
         Start a binary that has both (`cargo build --release --features rocksdb`), or go back to {found}",
         directory.display())]
     WrongEngine {
-        /// The directory.
         directory: PathBuf,
-        /// What made it.
+        /// The engine and adapters that wrote the directory.
         found: Stack,
-        /// What was asked for.
+        /// The configured engine and adapters.
         asked: Stack,
     },
-    /// The directory was written through an adapter, and none that was given reads the same.
+    /// The directory was written through an adapter whose format no configured adapter can read.
     #[error("{} has data of {found}, and nothing that reads `{form}` is configured, so they can't be copied to \
         {asked}. Name the old adapter and its secrets in storage.previous_adapters, and start again; or set \
         storage.adapter back",
         directory.display())]
     NoReader {
-        /// The directory.
         directory: PathBuf,
-        /// What made it.
+        /// The engine and adapters that wrote the directory.
         found: Stack,
-        /// What was asked for.
+        /// The configured engine and adapters.
         asked: Stack,
-        /// The form of the values that no configured adapter reads.
+        /// The value format that no configured adapter reads.
         form: String,
     },
-    /// The disk has no room for the copy by which a store gets another engine.
+    /// The disk has too little free space to copy the store to another engine.
     #[error("the disk has no room to copy {} from {found} to {asked}: the copy needs {needed} bytes and a reserve of \
         {reserve} bytes, and {free} bytes are free. Nothing was copied; free some space, or go back to {found}",
         directory.display())]
     NoRoomToSwap {
-        /// The directory.
         directory: PathBuf,
-        /// What made it.
+        /// The engine and adapters that wrote the directory.
         found: Stack,
-        /// What was asked for.
+        /// The configured engine and adapters.
         asked: Stack,
-        /// Bytes of the old engine.
+        /// Size of the existing store on disk, bytes.
         needed: u64,
-        /// Bytes that stay free in any case.
+        /// Bytes that must remain free after the copy.
         reserve: u64,
-        /// Bytes that are free.
+        /// Free space on the disk, bytes.
         free: u64,
     },
     /// The copy to another engine was interrupted.
     #[error("the copy of {} from {found} to {asked} was interrupted; {found} still has all data",
         directory.display())]
     SwapStopped {
-        /// The directory.
         directory: PathBuf,
-        /// What made it.
+        /// The engine and adapters that wrote the directory.
         found: Stack,
-        /// What was asked for.
+        /// The configured engine and adapters.
         asked: Stack,
     },
-    /// The directory was made by a later release.
+    /// The directory was written by a newer release.
     #[error("{} has format {found}, and this release knows up to {FORMAT_COMPONENT}; start the newer release",
         directory.display())]
     FutureFormat {
-        /// The directory.
         directory: PathBuf,
-        /// Its format.
+        /// The format version in the directory's marker file.
         found: u32,
     },
-    /// Files are missing, truncated, or not what was written.
+    /// Files are missing, truncated or corrupt.
     #[error("{} is damaged: {why}. Replace this node with a new one: it gets the data from the other owners",
         directory.display())]
     Corrupt {
-        /// The directory.
         directory: PathBuf,
-        /// What is wrong with it.
         why: String,
     },
-    /// The directory has no store of a shadow engine.
+    /// The directory contains no shadow store.
     #[error("{} has no shadow engine. Name one in storage.shadow, start the node, and stop it when `mks status` says \
         that the shadow follows",
         directory.display())]
     NoShadow {
-        /// The directory.
         directory: PathBuf,
     },
-    /// The shadow lacks batches of the store, so that a comparison would say nothing.
+    /// The shadow store lacks batches of the primary store, so a comparison would be meaningless.
     #[error("the shadow engine in {} lacks some of the store's data: it was not filled yet, had stopped, or the node \
         was killed. Start the node with storage.shadow, and stop it when `mks status` says that the shadow follows",
         directory.display())]
     ShadowNotEven {
-        /// The directory.
         directory: PathBuf,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{} can't be opened: {why}", directory.display())]
     Io {
-        /// The directory.
         directory: PathBuf,
-        /// What it said.
         why: String,
     },
 }
 
-/// Says how to get an engine.
+/// The error for an engine that is not built in or not configured. Its message explains how to get the engine.
 pub(crate) fn lacking(directory: &Path, engine: Engine) -> OpenError {
     match engine {
         Engine::Component(_) => OpenError::NoComponent { directory: directory.to_owned(), engine },

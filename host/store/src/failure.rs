@@ -1,6 +1,6 @@
-//! The first error of a thread that works on an engine's files in the background.
+//! Records the first error or panic of an engine's background threads.
 //!
-//! After a failed write or fsync the state of those files is unknown, so the engine reports it as the end of the store.
+//! After a failed write or fsync the state of the engine's files is unknown, so the error is fatal for the store.
 
 use mks_logic::port::StoreError;
 use std::fmt::Display;
@@ -9,12 +9,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 
-/// Clones share it.
+/// The first failure of any background thread. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failure(Arc<OnceLock<String>>);
 
 impl Failure {
-    /// Starts a thread whose error or panic ends the store.
+    /// Starts a thread whose error or panic stops the store.
     pub(crate) fn spawn<E: Display>(
         &self,
         name: &'static str,

@@ -1,4 +1,4 @@
-//! Directories and files whose existence survives a power cut.
+//! File system helpers: durable creation of directories, disk usage, and the lock file of a store.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -6,16 +6,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long a lock that somebody else has is asked for again.
+/// How long [`Lock::take`] retries while the lock file is held.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
-/// Makes the names inside `directory` durable.
+/// Makes the entries of `directory` durable with an fsync.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Makes everything below `directory`, and the names inside it, durable.
+/// Syncs `directory` and, recursively, all files and directories in it.
 pub(crate) fn sync_tree(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -28,7 +28,7 @@ pub(crate) fn sync_tree(directory: &Path) -> io::Result<()> {
     sync_directory(directory)
 }
 
-/// Makes `directory` and those above it that are missing, durably.
+/// Creates `directory` and its missing parents, and syncs the new entries.
 pub(crate) fn make_directories(directory: &Path) -> io::Result<()> {
     if directory.is_dir() {
         return Ok(());
@@ -41,7 +41,8 @@ pub(crate) fn make_directories(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Bytes that the files of `directory`, or those with this extension, take up on the disk; 0 when nobody can say.
+/// Disk usage of the files in `directory`, optionally only of those with `extension`, bytes. Unreadable entries count
+/// as 0.
 pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
     const BLOCK_BYTES: u64 = 512;
     let Ok(entries) = fs::read_dir(directory) else { return 0 };
@@ -55,24 +56,24 @@ pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
         .sum()
 }
 
-/// A directory held by this process. Given back when dropped, and by the system when the process dies.
+/// An exclusive lock on a store's directory. It is released on drop, or by the kernel when the process dies.
 #[derive(Debug)]
 pub(crate) struct Lock {
     _file: File,
 }
 
-/// What came of asking for a [`Lock`].
+/// The result of [`Lock::take`].
 #[derive(Debug)]
 pub(crate) enum Locking {
-    /// It is ours.
     Ours(Lock),
-    /// Somebody else has it: this process, as far as it said.
+    /// The lock is already held. Contains the holder's process id, if the lock file names one.
     Theirs(Option<u32>),
 }
 
 impl Lock {
-    /// Asks for the lock at `path`, for a moment: whoever was killed just now, or was let go while its process began
-    /// another one, has it a little longer.
+    /// Locks the file at `path`, and retries for [`LOCK_TIMEOUT`].
+    ///
+    /// The retries cover a holder that was just killed, and a descriptor that a forked child keeps until its `exec`.
     pub(crate) fn take(path: &Path) -> io::Result<Locking> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let begun = Instant::now();
@@ -83,8 +84,8 @@ impl Lock {
         }
         match taken {
             Ok(()) => {
-                // For the message that the next one gets; of no use after a crash, so not synced. A full disk has no
-                // room for it, and the lock counts all the same.
+                // The process id only improves the error message of the next process, so it is not synced. On a full
+                // disk this write fails, and the lock is still valid.
                 let noted = file.set_len(0).and_then(|()| file.rewind());
                 drop(noted.and_then(|()| write!(file, "{}", std::process::id())));
                 Ok(Locking::Ours(Self { _file: file }))

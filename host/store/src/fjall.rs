@@ -1,20 +1,20 @@
-//! fjall: an LSM tree in Rust. One keyspace per table.
+//! The fjall engine, an LSM tree in Rust. Each table of the store is one fjall keyspace.
 //!
-//! What its sources say, and what follows:
-//! - A batch is visible key by key to readers without a snapshot: every read here takes one. A flush or a compaction
-//!   shows a batch that is being written to new snapshots too, so the guard takes its snapshots between two batches.
-//! - A write, sync or worker that fails poisons the database: reported as the end of the store. So is a failure of a
-//!   thread that is started here.
-//! - It panics on some damaged files: a panic while opening or reading is damage.
+//! This module works around these properties of fjall:
+//! - Readers without a snapshot see a batch key by key, so every read here takes a snapshot. A flush or compaction also
+//!   exposes a partial batch to new snapshots, so the guard takes its snapshots between two batches.
+//! - A failed write, sync or worker poisons the database. That stops the store, as does a failure of a thread that this
+//!   module starts.
+//! - fjall panics on some corrupt files. A panic during an open or a read is reported as corruption.
 //! - A writer sleeps in steps of 100 ms while a keyspace has 4 full memtables, and spins from 20 sorted runs in level 0
-//!   on: [`Fjall::pressure`] reaches 1 before either.
-//! - Its writers wait while it syncs the journal before each flush: see [`trail`].
-//! - It writes and deletes whole tables at once, and may leave level 0 full: see [`janitor`].
-//! - A journal is only dropped when all keyspaces flushed what it holds: a cap on their size makes the idle ones flush.
-//! - Directories of new keyspaces are not fsynced: done here.
-//! - Large values could lie apart from the tree, as in WiscKey and Badger. But the space of those that are written over
-//!   is free only after a compaction of all tables that mention their file, and with many tables there is none. So all
-//!   values are in the tree.
+//!   on. [`Fjall::pressure`] reaches 1 before either happens.
+//! - Writers block while fjall syncs the journal before each flush: see [`journal_sync`].
+//! - fjall writes and deletes whole table files at once, and may leave level 0 full: see [`maintenance`].
+//! - A journal is only deleted after all keyspaces have flushed its entries. A size limit forces idle keyspaces to
+//!   flush.
+//! - fjall does not fsync the directories of new keyspaces, so this module does.
+//! - Key-value separation (as in WiscKey and Badger) is disabled. Overwritten values are only freed by a compaction of
+//!   all table files that refer to their blob file. With many table files, that compaction never happens.
 
 mod compactor;
 mod janitor;
@@ -45,35 +45,38 @@ use std::sync::Arc;
 use trail::Trail;
 use write_back::{Pace, WriteBack};
 
-/// Sealed journals from this size on make all keyspaces flush, bytes. It is the size of one journal and fjall's
-/// minimum. So a start usually replays only the active journal, which takes most of the time of a start.
+/// Total size of rotated journals at which all keyspaces flush, bytes. This is the size of one journal, and fjall's
+/// minimum. So a start usually replays only the active journal; that replay takes most of the startup time.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
-/// fjall's first worker never compacts: while compactions wait and the others are busy, it hands them back to the queue
-/// in a loop that takes a whole core. Each flush asks for as many compactions as there are workers, so with two of them
-/// that is all through every long compaction, with four hardly ever.
+/// Minimum number of fjall workers.
+///
+/// fjall's first worker never compacts. While the other workers are busy, it requeues pending compactions in a loop
+/// that takes a whole core. Each flush queues one compaction per worker. With two workers the loop runs throughout
+/// every long compaction, with four hardly ever.
 const WORKERS_MIN: usize = 4;
 
-/// Files kept open. A file beyond that is opened again when it is read.
+/// Size of fjall's cache of file descriptors. An evicted file is reopened when it is read.
 const FILES_MAX: usize = 512;
 
-/// Largest size of a table, bytes.
+/// Upper limit of the target size of a table file (SSTable), bytes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// Tables that compactions may write before those that they replace can go. Three run at once: one out of level 0 makes
-/// about 6, and two further down about 9 each.
+/// Table files that compactions may write before their inputs are deleted. Three compactions run at once: the one from
+/// level 0 writes about 6 files, and two on lower levels about 9 each.
 const COMPACTED_TABLES: u64 = 24;
 
-/// Full memtables that wait to be flushed, in units of one: below it nobody waits, at `HARD` everybody does. fjall's
-/// own stop is at 4 of one keyspace.
+/// Flush backlog, in memtables, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself blocks
+/// writers at 4 full memtables of one keyspace.
 const MEMTABLES_SOFT: f64 = 1.0;
 const MEMTABLES_HARD: f64 = 3.5;
 
-/// The same for sorted runs in level 0, whose compaction starts at 4. fjall's own brake is at 20, its stop at 30.
+/// Sorted runs in level 0 at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself compacts at 4
+/// runs, slows writers down at 20 and blocks them at 30.
 const RUNS_SOFT: f64 = 10.0;
 const RUNS_HARD: f64 = 19.0;
 
-/// See the module.
+/// A fjall database and the helper threads that keep its write latency low.
 pub(crate) struct Fjall {
     trail: Trail,
     janitor: Janitor,
@@ -106,7 +109,7 @@ impl Tables {
 }
 
 impl Fjall {
-    /// Opens the database in `directory`, or makes it.
+    /// Opens or creates the database in `directory`.
     pub(crate) fn open(options: &Options, directory: &Path, birth: Birth) -> Result<Self, StoreError> {
         if birth == Birth::Old {
             journal::check(directory)?;
@@ -188,7 +191,8 @@ impl Fjall {
         for ((table, key), value) in effects {
             bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
             let keyspace = self.tables.of(table);
-            // Copies: a memtable that kept a slice of a network frame would keep the whole frame.
+            // Copy the key and the value. A slice of a network frame in a memtable would keep the whole frame
+            // allocated.
             let key = Slice::new(&key);
             match value {
                 Some(value) => batch.insert(keyspace, key, Slice::new(&value)),
@@ -203,7 +207,8 @@ impl Fjall {
         self.trail.wrote(bytes)
     }
 
-    /// fjall keeps the memtable size with which a directory was created. This enforces a smaller one.
+    /// Rotates memtables that are well above the configured size. fjall itself uses the size that the store was created
+    /// with, which may be larger.
     fn seal_oversized(&self) -> Result<(), fjall::Error> {
         for keyspace in Table::ALL.map(|table| self.tables.of(table)) {
             if keyspace.tree.active_memtable().size() > self.memtable_bytes + self.memtable_bytes / 4 {
@@ -213,7 +218,7 @@ impl Fjall {
         Ok(())
     }
 
-    /// Bytes in memtables beyond the one that each table is filling.
+    /// Bytes in full memtables that wait for a flush.
     fn backlog(&self) -> u64 {
         let filling: u64 =
             Table::ALL.into_iter().map(|table| self.tables.of(table).tree.active_memtable().size()).sum();
@@ -221,20 +226,20 @@ impl Fjall {
     }
 }
 
-/// Size of a table. Level 1 holds 4 of these: as large as what level 0 brings, so that a merge writes each byte about
-/// twice.
+/// Target size of a table file (SSTable), bytes. Level 1 holds 4 such files, as much as a compaction of level 0 brings.
+/// So that compaction writes each byte about twice.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
 
-/// Free space that compactions may need, bytes. One that finds none stops the database, and with it the node.
+/// Free space that compactions may need, bytes. A compaction that runs out of space stops the database and the node.
 pub(crate) fn compaction_bytes(options: &Options) -> u64 {
     COMPACTED_TABLES * table_bytes(options)
 }
 
 fn create_options(options: &Options) -> KeyspaceCreateOptions {
     let settled = if options.compression { CompressionType::Lz4 } else { CompressionType::None };
-    // Levels 0 and 1 are written again soon: compressing them is wasted.
+    // Levels 0 and 1 are rewritten soon, so compressing them would waste CPU.
     let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, settled]);
     KeyspaceCreateOptions::default()
         .max_memtable_size(options.memtable())
@@ -242,7 +247,8 @@ fn create_options(options: &Options) -> KeyspaceCreateOptions {
         .data_block_compression_policy(policy)
 }
 
-/// Runs work that reads fjall's files; a panic in it means bytes that fjall takes for impossible.
+/// Runs `work`, which reads fjall's files, and reports a panic as [`StoreError::Corrupt`]. fjall panics on some corrupt
+/// data.
 fn calm<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let why = panic.downcast_ref::<String>().map(String::as_str);
@@ -257,7 +263,7 @@ fn span<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>
 
 fn io_error(e: &std::io::Error) -> StoreError {
     match e.kind() {
-        // `InvalidInput`: a damaged position is where no file has a byte.
+        // A corrupt offset that no file can have causes `InvalidInput`.
         ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::NotFound => {
             StoreError::Corrupt(e.to_string())
         }
@@ -339,11 +345,11 @@ impl Engine for Fjall {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        // Each commit has left its bytes with the operating system.
+        // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
         self.trail.sync()?;
-        // Writes nothing, and says whether a thread of fjall's has failed: also where that lost something of a journal
-        // which `trail` had not opened yet, because nobody synced since it was begun. What is left there is the moment
-        // in which that thread knows and has not said so.
+        // `persist` writes nothing here, but fails if a worker of fjall has failed. That also covers a write error in a
+        // new journal that `journal_sync` had not opened yet. A short race remains: the worker has seen the error, but
+        // has not poisoned the database yet.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

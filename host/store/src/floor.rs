@@ -1,10 +1,10 @@
-//! Notices at opening that a disk lost what it had promised to keep.
+//! Detects at startup that the disk has lost synced writes, by means of numbered marker records (beacons).
 //!
-//! An LSM engine replays its journal up to the first record that makes no sense and takes the rest for the unfinished
-//! end of a crash. That is right after a power cut, and silently wrong when a bit flipped in the middle: everything
-//! behind it was acknowledged. So about once a second a numbered *beacon* goes into every table with some batch, and
-//! after the next fsync its number goes into a small file. A store that opens with an older beacon than that number
-//! has lost synced data, and says so.
+//! An LSM engine replays its journal up to the first invalid record, and treats the rest as a torn write. That is
+//! correct after a power cut. But after a bit flip in the middle of the journal, it silently drops acknowledged writes.
+//!
+//! So about once a second, a batch also writes a numbered *beacon* to every table. After the next fsync, the number is
+//! written to the file `floor`. If a table has an older beacon than that file at startup, the store reports corruption.
 
 use crate::engine::KEYS_END;
 use bytes::Bytes;
@@ -17,27 +17,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How often a beacon is placed while batches come in: what a damaged journal can lose unnoticed.
+/// Interval between beacons while batches are written. A corrupt journal can lose this window of writes undetected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// The number and its hash: small enough that a disk writes it in one piece.
+/// Size of the file `floor`: a beacon number and its hash. A disk writes so few bytes atomically.
 const FILE_BYTES: usize = 16;
 
-/// See the module.
+/// Tracks the last written and the last synced beacon, and stores the number of the synced beacon in a file.
 #[derive(Debug)]
 pub(crate) struct Floor {
     file: File,
-    /// The newest beacon that a batch carried.
+    /// Number of the newest beacon that was written to the engine.
     placed: AtomicU64,
-    /// The newest beacon that is known to be on the disk.
+    /// Number of the newest beacon that an fsync has covered.
     raised: AtomicU64,
 }
 
 impl Floor {
-    /// Its name in the directory of a store.
+    /// Name of the file that holds the number of the last synced beacon.
     pub(crate) const FILE: &str = "floor";
 
-    /// Reads the number at `path`, 0 when there is none: a missing or torn file only means that nothing is noticed.
+    /// Reads the number of the last synced beacon from `path`. A missing or torn file counts as 0, which skips the
+    /// check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut stored = [0; FILE_BYTES];
@@ -50,10 +51,10 @@ impl Floor {
         Ok(Self { file, placed: AtomicU64::new(raised), raised: AtomicU64::new(raised) })
     }
 
-    /// Compares what the tables hold with what the disk had.
+    /// Checks that every table contains the last synced beacon or a newer one.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] when a table lost synced data, or whatever reading it answers.
+    /// [`StoreError::Corrupt`] if a table has lost synced data, or the error of a failed read.
     pub(crate) fn check(&self, tables: &dyn Read) -> Result<(), StoreError> {
         let raised = self.raised.load(Ordering::Acquire);
         for table in Table::ALL {
@@ -70,7 +71,8 @@ impl Floor {
         Ok(())
     }
 
-    /// The changes that place the next beacon; [`Self::placed`] follows when they are applied.
+    /// Returns the next beacon number, and the changes that write it to every table. Call [`Self::mark_written`] after
+    /// applying them.
     pub(crate) fn next(&self) -> (u64, impl Iterator<Item = Change>) {
         let next = self.placed.load(Ordering::Acquire) + 1;
         let value = Bytes::copy_from_slice(&next.to_le_bytes());
@@ -80,7 +82,7 @@ impl Floor {
         (next, changes)
     }
 
-    /// Beacon `number` was applied.
+    /// Records that the engine has applied beacon `number`.
     pub(crate) fn placed(&self, number: u64) {
         self.placed.fetch_max(number, Ordering::AcqRel);
     }
@@ -90,12 +92,12 @@ impl Floor {
         self.placed.load(Ordering::Acquire)
     }
 
-    /// An fsync covered beacon `number`: remember it. Called by one thread at a time.
+    /// Records in the file that an fsync has covered beacon `number`. Calls must not overlap.
     pub(crate) fn raise(&self, number: u64) {
         if self.raised.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // The write may be lost or fail: an older floor notices less, and is never wrong.
+        // This write may fail or be lost. An older number detects less data loss, but never causes a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -1,4 +1,4 @@
-//! The manners that all engines share: see the crate's page.
+//! Wraps a storage engine with group commit, write throttling, free-space checks, beacons and fail-stop error handling.
 
 use crate::engine::{Engine, KEYS_END, weigh};
 use crate::files::Lock;
@@ -15,50 +15,52 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// A write of the engine that takes longer than this was held back by it; the rest of its time counts as a stall.
+/// If a write takes longer than this in the engine, the excess counts as a write stall.
 const WRITE_SLOW: Duration = Duration::from_millis(2);
 
-/// How long a writer waits for an engine that flushes nothing before it gets an error.
+/// How long a writer waits for a stalled engine before the write fails.
 const HALT_MAX: Duration = Duration::from_secs(30);
 
-/// How often such a writer looks again.
+/// How often a blocked writer polls the pressure of the engine.
 const HALT_LOOK: Duration = Duration::from_millis(2);
 
-/// What surrounds an engine that keeps its data on a disk.
+/// The parts of the guard that only a persistent engine needs.
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub(crate) floor: Floor,
     pub(crate) room: Room,
-    /// Held for as long as the engine lives.
+    /// The lock on the store's directory, held until the engine is closed.
     pub(crate) _lock: Lock,
 }
 
-/// An engine with manners.
+/// Implements [`Store`] on top of an engine, and adds the behaviour that all engines share.
 pub(crate) struct Guard {
-    // The engine goes first: the lock inside `disk` is given back after it has closed its files.
+    // Fields drop in order: the engine must close its files before `disk` releases the directory lock.
     engine: Arc<dyn Engine>,
     disk: Option<Disk>,
-    /// Ended in [`Guard::drop`], and with it the only other use of the engine and of the line.
+    /// [`Guard::drop`] stops the shadow, whose thread holds the only other references to `engine` and `write_lock`.
     shadow: Option<Shadow>,
     fate: Fate,
     line: Arc<Mutex<Line>>,
-    /// Batches applied. Moves only under `line`.
+    /// Number of batches applied. Changes only while `write_lock` is held.
     written: AtomicU64,
-    /// Of those, how many an fsync covered. Held across the fsync, so that whoever waits for it finds himself covered.
+    /// Number of batches that an fsync has covered. The lock is held during the fsync, so waiting writers can share its
+    /// result (group commit).
     synced: Mutex<u64>,
     fsyncs: AtomicU64,
     stall_us: AtomicU64,
 }
 
-/// Whether the engine still reads and writes.
+/// Whether the store is healthy, read-only or stopped.
 ///
-/// After a failed write or fsync nobody knows what the disk holds, so there is no further one. But a write that fails
-/// changes nothing of what the engine reads. If the disk is full, the store goes on without writes until there is room.
+/// After a failed write or fsync the contents of the disk are unknown, so the engine gets no further writes. But a
+/// failed write does not affect reads. So if the disk is full, the store stays readable until space is free, and stops
+/// then.
 #[derive(Debug, Default)]
 struct Fate {
-    /// Why the store ended.
+    /// Why the store has stopped.
     ended: OnceLock<String>,
-    /// Why the engine takes no writes.
+    /// Why the store is read-only.
     read_only: OnceLock<String>,
 }
 
@@ -77,7 +79,9 @@ impl Fate {
         Err(self.end(&StoreError::Fatal(again.to_owned())))
     }
 
-    /// The engine failed in a write, of which nothing is visible. It may still be there after the next start.
+    /// Handles a failed write: the store becomes read-only if the disk is full, and stops otherwise.
+    ///
+    /// The failed batch is not visible to readers, but may appear after a restart.
     fn failed_write(&self, why: &StoreError, disk: Option<&Disk>) -> StoreError {
         if self.ended.get().is_some() || !disk.is_some_and(|disk| disk.room.is_used_up()) {
             return self.end(why);
@@ -121,7 +125,8 @@ impl Guard {
         }
     }
 
-    /// A read notices a failed thread of the engine too, so that a node without writes stops as well.
+    /// Fails if the store has stopped. It also checks the engine's background threads, so a node without writes notices
+    /// their failure.
     fn check_read(&self) -> Result<(), StoreError> {
         if self.fate.read_only.get().is_none()
             && let Err(failure) = self.engine.check()
@@ -131,7 +136,7 @@ impl Guard {
         self.fate.check()
     }
 
-    /// Applies one batch and returns how many were applied up to it.
+    /// Applies one batch, and returns the number of batches applied so far.
     fn write(&self, mut batch: Batch, bytes: u64) -> Result<u64, StoreError> {
         let mut line = lock(&self.line);
         self.fate.check_write(self.disk.as_ref())?;
@@ -154,8 +159,8 @@ impl Guard {
         Ok(self.written.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// Writes a batch, and hands it to the shadow when it is written. The caller holds the line: what the shadow gets
-    /// is in the order of the store.
+    /// Writes a batch to the engine, and then queues it for the shadow. The caller holds the write lock, so both
+    /// engines get batches in the same order.
     fn write_both(&self, batch: Batch, bytes: u64) -> Result<(), StoreError> {
         let Some(shadow) = self.shadow.as_ref().filter(|shadow| shadow.takes()) else {
             return self.engine.write(batch);
@@ -177,7 +182,8 @@ impl Guard {
         let halted = Instant::now();
         while pressure >= 1.0 {
             if halted.elapsed() > HALT_MAX {
-                // Either its threads died, and the sync says so, or the disk is that slow.
+                // If the engine's threads have died, this sync fails and stops the store. Otherwise the disk is just
+                // too slow.
                 self.engine.sync().map_err(|e| self.fate.end(&e))?;
                 return Err(StoreError::Io(format!("the engine has flushed nothing for {HALT_MAX:?}")));
             }
@@ -194,7 +200,8 @@ impl Guard {
         }
     }
 
-    /// Returns when an fsync has covered the first `batches` batches: an own one, or that of somebody else.
+    /// Returns when an fsync has covered the first `batches` batches. The fsync of a concurrent writer counts too
+    /// (group commit).
     fn sync(&self, batches: u64) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let mut synced = lock(&self.synced);
@@ -211,7 +218,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Leaves everything on the disk, and the floor at its end.
+    /// Writes a final beacon and syncs the store, unless nothing was written since it was opened.
     fn close(&self) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let batches = self.written.load(Ordering::Acquire);
@@ -304,7 +311,7 @@ const fn need(change: &Change) -> Need {
     }
 }
 
-/// A frozen view that ends with its store.
+/// A snapshot whose reads fail after the store has stopped.
 struct View<'a> {
     fate: &'a Fate,
     view: Box<dyn Read + Send + 'a>,
@@ -332,7 +339,7 @@ mod tests {
     use super::*;
     use crate::files::Locking;
 
-    /// On a file system that has less than this free, or more.
+    /// A `reserve` of `u64::MAX` simulates a full disk, and 0 a disk with free space.
     fn disk(directory: &std::path::Path, reserve: u64) -> Disk {
         let Ok(Locking::Ours(lock)) = Lock::take(&directory.join(format!("lock-{reserve}"))) else {
             panic!("a new lock")
@@ -342,19 +349,19 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_that_met_a_full_disk_reads_on_until_there_is_room() {
+    fn after_a_write_fails_on_a_full_disk_reads_work_until_space_is_free() {
         let directory = tempfile::tempdir().unwrap();
         let (full, roomy) = (disk(directory.path(), u64::MAX), disk(directory.path(), 0));
         let (fate, failed) = (Fate::default(), StoreError::Fatal("no space left on device".into()));
         assert!(matches!(fate.failed_write(&failed, Some(&full)), StoreError::Io(_)));
-        fate.check().expect("reads go on");
+        fate.check().expect("reads still work");
         assert!(matches!(fate.check_write(Some(&full)), Err(StoreError::Full(_))));
-        assert!(matches!(fate.check_write(Some(&roomy)), Err(StoreError::Fatal(_))), "a new start writes again");
+        assert!(matches!(fate.check_write(Some(&roomy)), Err(StoreError::Fatal(_))), "writes need a restart");
         assert!(matches!(fate.check(), Err(StoreError::Fatal(_))));
     }
 
     #[test]
-    fn an_engine_that_fails_on_a_disk_with_room_ends_the_store() {
+    fn a_failed_write_stops_the_store_if_the_disk_is_not_full() {
         let directory = tempfile::tempdir().unwrap();
         let (fate, failed) = (Fate::default(), StoreError::Fatal("input/output error".into()));
         fate.failed_write(&failed, Some(&disk(directory.path(), 0)));

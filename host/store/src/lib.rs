@@ -1,20 +1,22 @@
-//! Storage engines behind one trait, [`mks_logic::port::Store`]: fjall, rocksdb, memory, and those of the sandbox.
+//! Local storage engines behind one trait, [`mks_logic::port::Store`]: fjall, RocksDB, memory, and WebAssembly plugins.
 //!
-//! **What is absent:** keys with a meaning, versions, quorums, networks, async. Bytes in, bytes out, on the thread of
-//! the caller. An engine's crate is named in that engine's file and nowhere else in the workspace.
+//! This crate stores opaque keys and values, synchronously on the caller's thread. Versions, quorums and networking
+//! belong to other crates. Only an engine's own module names the crate of that engine.
 //!
-//! [`open`](open()) is the only way in, or [`open_watched`] where a start may take long. What it returns is an engine
-//! (`fjall`, `rocks`, `memory`, `component`) inside a guard that gives all of them the same manners: a failed fsync is
-//! the end, a full disk is noticed before the engine does, waiting writers share one fsync, and writers are slowed down
-//! smoothly before the engine would stop them.
+//! [`open`](open()) opens a store. [`open_with_progress`] also reports the progress of a migration to another engine.
+//! Both wrap the engine (`fjall`, `rocks`, `memory`, `component`) in a guard, which adds these guarantees:
+//! - A failed fsync stops the store.
+//! - A full disk is reported before the engine runs out of space.
+//! - Waiting writers share one fsync (group commit).
+//! - Writers are throttled gradually before the engine would stall them.
 //!
-//! Between the guard and the caller there may be adapters, which see the values on their way: see [`Adapters`]. Beside
-//! the engine there may be a second one that gets the same batches and is compared: see [`ShadowOptions`].
+//! [`Adapters`] can transform values between the caller and the guard. A shadow engine ([`ShadowOptions`]) can receive
+//! a copy of every batch, and is compared with the primary engine.
 //!
-//! Rules for callers, the same for every engine:
-//! - A key has 1 to [`KEY_BYTES_MAX`] bytes and sorts before [`KEYS_END`]; a value has up to [`VALUE_BYTES_MAX`] bytes.
-//! - On fjall, one `DeleteRange` covers up to [`RANGE_DELETE_KEYS_MAX`] stored keys: it has no range tombstones, so
-//!   each key gets its own. A larger range is refused as a whole; delete it in parts.
+//! Limits for callers:
+//! - A key has 1 to [`KEY_BYTES_MAX`] bytes and sorts before [`KEYS_END`]. A value has up to [`VALUE_BYTES_MAX`] bytes.
+//! - On fjall, one `DeleteRange` covers up to [`RANGE_DELETE_KEYS_MAX`] stored keys, because fjall has no range
+//!   tombstones and needs a tombstone per key. A larger range is rejected as a whole; delete it in parts.
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 

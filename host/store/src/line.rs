@@ -1,11 +1,12 @@
-//! The line in which writers wait for the engine.
+//! The state that the store's write lock protects.
 
 use crate::throttle::Throttle;
 use std::time::Instant;
 
-/// What the one writer at the head of the line needs.
+/// State of the write path. Its mutex is the write lock, which serializes all batches.
 #[derive(Debug)]
 pub(crate) struct Line {
     pub(crate) throttle: Throttle,
+    /// When the last beacon was added to a batch.
     pub(crate) beacon: Instant,
 }

@@ -1,4 +1,4 @@
-//! A sorted map that dies with the process.
+//! An in-memory storage engine without persistence, based on sorted maps.
 
 use crate::engine::{self, Engine};
 use bytes::Bytes;
@@ -9,7 +9,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// The tables at one instant. A map is copied by the first write after a view of it was taken.
+/// A snapshot of all tables. The maps are copy-on-write: the first write after a snapshot clones the map that it
+/// changes.
 #[derive(Clone, Debug, Default)]
 struct Tables(Arc<[Arc<Map>; Table::ALL.len()]>);
 
@@ -75,7 +76,6 @@ impl Tables {
     }
 }
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     now: RwLock<Tables>,
@@ -93,7 +93,7 @@ impl Read for Memory {
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        // On a view, so that the visitor may write.
+        // Scan a snapshot and hold no lock, so that the visitor may write to the store.
         self.tables().scan(table, start, end, visit)
     }
 

@@ -1,4 +1,4 @@
-//! Opens a directory: a store is made, found, or copied from another engine. No crash leaves it half done.
+//! Opens a store: creates it, recovers it, or migrates it from another engine. Every step is crash-safe.
 
 use crate::chain::{Adapted, Chain};
 use crate::directory::{Home, Marker, reserve};
@@ -17,23 +17,25 @@ use mks_logic::port::Store;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Opens the store in `options.directory`, and makes it when there is none. One that another engine made is copied to
-/// `options.engine` first.
+/// Opens the store in `options.directory`, and creates it if there is none. A store of another engine is first migrated
+/// to `options.engine`.
 ///
-/// A crash at any instant, also while it is made or copied, leaves a directory that opens again. Dropping the last
-/// handle closes the store and gives the directory back.
+/// The directory can be opened again after a crash at any moment, also during creation or migration. Dropping the last
+/// handle closes the store and unlocks the directory.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// If the directory is locked, corrupt or unreadable, an engine is not available, or the migration fails.
 pub fn open(options: &Options) -> Result<Arc<dyn Store>, OpenError> {
     open_watched(options, &Adapters::default(), &mut |_| true)
 }
 
-/// As [`open`](open()), behind adapters, and for stores that may need a copy: because another engine made them, or
-/// because the chain of adapters is another one. `watch` hears now and then how far it is, and says whether to go on.
+/// Opens a store like [`open`](open()), with `adapters` in front of its engine.
+///
+/// If the engine or the adapters have changed, the store is migrated first. `on_progress` is called regularly during
+/// the migration, and cancels it by returning false.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// If the directory is locked, corrupt or unreadable, an engine or adapter is not available, or the migration fails.
 pub fn open_watched(
     options: &Options,
     adapters: &Adapters,
@@ -56,10 +58,10 @@ pub fn open_watched(
     Ok(adapted(Guard::new(engine.into(), Some(Disk { floor, room, _lock: lock }), second), asked.chain()))
 }
 
-/// Makes the copy that [`open_watched`] would make, and nothing else. None where what is there is what is asked for.
+/// Migrates the store to the configured engine and adapters, and closes it. Returns `None` if no migration is needed.
 ///
 /// # Errors
-/// See [`OpenError`].
+/// If the directory is locked, corrupt or unreadable, an engine or adapter is not available, or the migration fails.
 pub fn migrate(
     options: &Options,
     adapters: &Adapters,
@@ -71,21 +73,21 @@ pub fn migrate(
     ready(&home, Asked { options, adapters }, watch).map(|ready| ready.migrated)
 }
 
-/// Whether there is the engine that is asked for.
+/// Fails if the configured engine is not available.
 fn check(options: &Options) -> Result<(), OpenError> {
     if options.has(options.engine) { Ok(()) } else { Err(lacking(&options.directory, options.engine)) }
 }
 
-/// A store whose engine runs.
+/// An opened engine that is not wrapped in a guard yet.
 struct Ready {
     engine: Box<dyn Native>,
     floor: Floor,
-    /// Free space that it leaves on the disk, bytes.
+    /// Free space that the store must leave on the disk, bytes.
     reserve: u64,
     migrated: Option<Migrated>,
 }
 
-/// From whatever a crash has left, or nothing, to the store that is asked for.
+/// Recovers from an interrupted migration, creates or migrates the store if necessary, and opens its engine.
 fn ready(home: &Home<'_>, asked: Asked<'_>, watch: &mut dyn FnMut(Swapping) -> bool) -> Result<Ready, OpenError> {
     swap::resume(home, &asked.stack())?;
     let live = home.live();
@@ -109,13 +111,13 @@ fn adapted(store: Guard, chain: Chain) -> Arc<dyn Store> {
     if chain.is_empty() { Arc::new(store) } else { Arc::new(Adapted::new(store, chain)) }
 }
 
-/// What made the store in a directory; none where there is no store yet.
+/// Returns the engine and adapters that wrote the store in `directory`, or `None` if there is no store yet.
 ///
 /// # Errors
-/// When the directory can't be read, or makes no sense.
+/// If the directory can't be read, or its marker file is invalid.
 pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
     let home = Home { directory };
-    // After a crash in the middle of a swap only the one that was replaced is certain to be whole.
+    // A crash during a migration may leave no `live/`. Then only `replaced/` is certain to be complete.
     for store in [home.live(), home.replaced()] {
         if home.has(&store)? {
             return Marker::read(&home, &store).map(|marker| Some(marker.stack));

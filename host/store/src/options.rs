@@ -1,4 +1,4 @@
-//! What a store is opened with.
+//! Options for opening a store.
 
 use crate::mutex::lock;
 use mks_logic::port::StartEngine;
@@ -13,11 +13,11 @@ use std::time::Duration;
 pub enum Engine {
     /// LSM tree in Rust. The default.
     Fjall,
-    /// RocksDB, built from source when the `rocksdb` feature asks for it.
+    /// RocksDB, built from source if the `rocksdb` feature is enabled.
     RocksDb,
-    /// A sorted map that dies with the process: for tests and benchmarks.
+    /// An in-memory sorted map without persistence, for tests and benchmarks.
     Memory,
-    /// One that runs in the sandbox, by its name: see [`Engine::component`]. A thin reference, for errors name engines.
+    /// A WebAssembly plugin, identified by its name. The double reference keeps `Engine` small, as errors contain it.
     Component(&'static &'static str),
 }
 
@@ -30,7 +30,7 @@ pub const BUILT: &[Engine] = &[
 ];
 
 impl Engine {
-    /// Its name in configs, on disk and in metrics.
+    /// The engine's name in the configuration, in the marker file and in metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -41,12 +41,12 @@ impl Engine {
         }
     }
 
-    /// An engine that runs in the sandbox. [`Options::components`] has its code.
+    /// Returns the plugin engine with this name. [`Options::components`] must provide the plugin.
     ///
     /// # Errors
-    /// When it has the name of a native one.
+    /// If `name` is the name of a native engine.
     pub fn component(name: &str) -> Result<Self, String> {
-        /// Names live as long as the process: there are as many as engines that its configs and directories name.
+        /// Interned names, which are never freed. Only engines that a configuration or a marker file names are added.
         static NAMES: Mutex<Vec<&&str>> = Mutex::new(Vec::new());
         if name.parse::<Self>().is_ok() {
             return Err(format!("{name} is a native storage engine; a component can't have the same name"));
@@ -78,12 +78,13 @@ impl FromStr for Engine {
     }
 }
 
-/// The code of engines that run in the sandbox: the one that is asked for, and those that made what may lie there.
+/// The plugins that provide storage engines: the configured engine, and previous engines whose data may need a
+/// migration.
 #[derive(Clone, Default)]
 pub struct Components(pub Vec<Arc<dyn StartEngine>>);
 
 impl Components {
-    /// The code of an engine.
+    /// Finds the plugin of the engine `name`.
     pub(crate) fn get(&self, name: &str) -> Option<&dyn StartEngine> {
         self.0.iter().find(|engine| engine.name() == name).map(|engine| &**engine)
     }
@@ -110,48 +111,59 @@ impl fmt::Debug for Components {
 /// How to open a store. All sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The store's own directory, made when it is missing. Ignored by [`Engine::Memory`].
+    /// The store's directory, created if it is missing. Ignored by [`Engine::Memory`].
     pub directory: PathBuf,
-    /// Which engine. A directory that another one made is copied to this one when it is opened.
+    /// A store that another engine wrote is migrated to this engine when it is opened.
     pub engine: Engine,
-    /// Cache of blocks that were read, for all tables together.
+    /// Size of the block cache, which all tables share.
     pub cache_bytes: u64,
-    /// One write buffer of one table. At most seven of them are full at any time; smaller ones are flushed in
-    /// shorter bursts, larger ones compact less. fjall stays below the size with which the directory was made.
-    pub memtable_bytes: u64,
-    /// Values of [`mks_logic::port::Table::Records`] from this size on are stored apart from the tree; 0: never.
+    /// Size of one memtable (write buffer) of one table. At most seven memtables are full at any time.
     ///
-    /// Compactions do not copy them then; but RocksDB tidies up behind them without looking at what is dead. fjall has
-    /// all values in the tree.
+    /// Smaller memtables are flushed in shorter bursts, and larger ones cause less compaction. fjall never exceeds the
+    /// size that the store was created with.
+    pub memtable_bytes: u64,
+    /// Values of [`mks_logic::port::Table::Records`] of at least this size go to blob files outside the LSM tree. 0
+    /// disables this key-value separation.
+    ///
+    /// Compactions do not copy separated values. But RocksDB's blob GC rewrites files regardless of how much of them is
+    /// garbage. fjall ignores this option.
     pub value_separation_bytes: u32,
-    /// Threads that flush and compact, at least 2 so that a compaction never holds up a flush.
+    /// Threads that flush and compact. At least 2 are used, so that a compaction never delays a flush.
     pub workers: u32,
-    /// Compress (LZ4) what has settled in the lower levels of the tree and the values stored apart. fjall keeps the
-    /// value with which the directory was made.
+    /// Compress the lower levels of the LSM tree and the blob files with LZ4. fjall keeps the setting that the store
+    /// was created with.
     pub compression: bool,
-    /// Free space that must remain on the disk. Below it records are refused (`Full`), below half of it everything is:
-    /// flushing and compaction need room of their own, and no engine survives running dry in the middle of them. fjall
-    /// keeps what its compactions may need in any case, 48 times `memtable_bytes` and 1.5 GiB at most, but for 0: that
-    /// keeps nothing, and is for tests.
+    /// Free space that must remain on the disk. Flushes and compactions need it, and no engine survives a full disk
+    /// during one.
+    ///
+    /// Below the reserve, records and hints are rejected with `Full`. Below half of it, only writes to the epoch log
+    /// and the node's metadata are accepted, down to 1/64 of it.
+    ///
+    /// fjall raises the reserve to what its compactions may need: 48 times `memtable_bytes`, at most 1.5 GiB. 0
+    /// disables the reserve for all engines, and is meant for tests.
     pub reserve_bytes: u64,
-    /// A second engine that takes the same batches and is compared. None: what one has left is removed. Ignored by
-    /// [`Engine::Memory`].
+    /// A shadow engine, which receives every batch and is compared with the primary engine. With `None`, the files of
+    /// an earlier shadow are deleted. Ignored by [`Engine::Memory`].
     pub shadow: Option<Box<ShadowOptions>>,
-    /// For engines that run in the sandbox. They have options of their own, and none of the sizes above count for them.
+    /// The available plugin engines. A plugin has its own options, and ignores the cache and memtable sizes in
+    /// [`Options`].
     pub components: Components,
 }
 
-/// How to open a second engine that takes the same batches and is compared: see [`Options::shadow`].
+/// Options of a shadow engine, which receives every batch and is compared with the primary engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowOptions {
-    /// Its settings. It lies in the store's directory, and keeps twice the store's reserve free: `directory`,
-    /// `reserve_bytes` and `shadow` of these are ignored. [`Engine::Memory`] fails, it would keep nothing.
+    /// Options of the shadow's engine. [`Engine::Memory`] fails, because it persists nothing.
+    ///
+    /// `directory`, `reserve_bytes` and `shadow` are ignored. The shadow is stored inside the primary store's
+    /// directory, and keeps twice the primary's reserve free.
     pub engine: Options,
-    /// Bytes of batches that may wait for it; one that comes to an empty queue always may. Beyond it the shadow ends.
+    /// Limit of the queue of batches for the shadow, bytes. An overflow stops the shadow. An empty queue accepts any
+    /// batch.
     pub queue_bytes_max: u64,
-    /// What it is filled with per second, at most, when it does not hold what the store holds; bytes.
+    /// Rate limit of the backfill, which copies the primary store's existing data to the shadow.
     pub fill_bytes_per_second: u64,
-    /// Pause between two comparisons. Each goes on where the one before it ended, round all tables.
+    /// Pause between the comparisons of two pages. The comparisons cycle through all tables.
     pub compare_every: Duration,
 }
 
@@ -184,10 +196,10 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Smallest write buffer that makes sense, bytes: what is smaller flushes all the time.
+    /// Smallest memtable size, bytes. With less, the engine would flush constantly.
     pub(crate) const MEMTABLE_BYTES_MIN: u64 = 64 << 10;
 
-    /// Whether an engine can be opened with these.
+    /// Whether `engine` is built into this binary or provided by a plugin in `components`.
     pub(crate) fn has(&self, engine: Engine) -> bool {
         match engine {
             Engine::Component(name) => self.components.get(name).is_some(),
@@ -195,7 +207,7 @@ impl Options {
         }
     }
 
-    /// `memtable_bytes` within reason.
+    /// `memtable_bytes`, raised to at least [`Self::MEMTABLE_BYTES_MIN`].
     pub(crate) fn memtable(&self) -> u64 {
         self.memtable_bytes.max(Self::MEMTABLE_BYTES_MIN)
     }

@@ -1,7 +1,7 @@
-//! RocksDB: one column family per table.
+//! The RocksDB engine. Each table of the store is one column family.
 //!
-//! Its own manners are good: it slows writers down before it stops them, its directories are synced, and its journal
-//! recovery takes what a power cut left. So there is little here but options that keep it small and steady.
+//! RocksDB throttles writers before it stalls them, syncs its directories, and recovers its write-ahead log (WAL) after
+//! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
 use crate::engine::{self, Birth, Engine};
 use crate::files;
@@ -14,40 +14,39 @@ use rocksdb::{
 };
 use std::path::{Path, PathBuf};
 
-/// Journals together, bytes: what a start replays at most.
+/// Limit of the total size of the WAL files, bytes. It bounds the replay at startup.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 
-/// Files kept open.
+/// Maximum number of files that RocksDB keeps open.
 const FILES_MAX: i32 = 512;
 
-/// Full memtables of one table before RocksDB stops its writers.
+/// Number of full memtables of one table at which RocksDB stalls writers.
 const MEMTABLES_MAX: i32 = 4;
 
-/// Tables files and value files, bytes, when they settle.
+/// Target size of SST files and blob files, bytes.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// Written back by the system in steps of this size, so that an fsync never finds much to do, bytes.
+/// Files are written back in steps of this many bytes, so that an fsync never has much to write.
 const WRITE_BACK_BYTES: u64 = 512 << 10;
 
-/// RocksDB's own log for its developers: files and bytes of each.
+/// Limits of RocksDB's info log: the number of files, and the bytes of each.
 const INFO_LOGS_MAX: usize = 2;
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
 pub(crate) struct Rocks {
     database: DB,
     directory: PathBuf,
 }
 
 impl Rocks {
-    /// Opens the database in `directory`, or makes it.
+    /// Opens or creates the database in `directory`.
     pub(crate) fn open(options: &Options, directory: &Path, birth: Birth) -> Result<Self, StoreError> {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         let families =
             Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(options, table, &cache)));
         let database = DB::open_cf_descriptors(&database_options(options, birth), directory, families);
         let database = database.map_err(|e| match e.kind() {
-            // How it names missing files and missing tables.
+            // RocksDB reports missing files and missing column families with these error kinds.
             ErrorKind::InvalidArgument | ErrorKind::NotFound => StoreError::Corrupt(e.into_string()),
             _ => read_error(&e),
         })?;
@@ -55,7 +54,7 @@ impl Rocks {
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
-        self.database.cf_handle(table.name()).expect("every table's column family was named at opening")
+        self.database.cf_handle(table.name()).expect("every table's column family was opened with the database")
     }
 
     fn property(&self, table: Table, name: &str) -> u64 {
@@ -83,7 +82,7 @@ impl Rocks {
             }
             entries.next();
         }
-        // An iterator that met damage looks like one that is done.
+        // An iterator that hit corruption just ends, so its status must be checked.
         entries.status().map_err(|e| read_error(&e))
     }
 
@@ -109,8 +108,8 @@ impl Rocks {
 }
 
 fn database_options(options: &Options, birth: Birth) -> rocksdb::Options {
-    // A journal that lost its end between two records looks whole, and the next one would be replayed on top of the
-    // hole: so each one says where the one before it ended.
+    // A WAL that is truncated between two records looks complete, and the next WAL would be replayed after the gap.
+    // With this option, each WAL records where its predecessor ended.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("track_and_verify_wals=true")
         .expect("RocksDB has had this option since 9.11");
@@ -119,9 +118,9 @@ fn database_options(options: &Options, birth: Birth) -> rocksdb::Options {
     database.set_max_background_jobs(i32::try_from(options.workers.max(2)).unwrap_or(i32::MAX));
     database.set_max_open_files(FILES_MAX);
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
-    // Up to the first record that makes no sense; the floor tells a crash from damage.
+    // Replay up to the first invalid record. The beacon check then distinguishes a torn write from corruption.
     database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // A journal in the middle that is gone altogether would leave no such record.
+    // Detect a WAL file that is missing entirely, which leaves no invalid record.
     database.set_track_and_verify_wals_in_manifest(true);
     database.set_bytes_per_sync(WRITE_BACK_BYTES);
     database.set_wal_bytes_per_sync(WRITE_BACK_BYTES);
@@ -137,8 +136,9 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
-    // Within the cache and not beside it: otherwise memory grows with the number of files. In parts, of which a read
-    // needs one: those of a whole file are a megabyte, and a large store has more of them than the cache holds.
+    // Keep index and filter blocks in the block cache; otherwise memory grows with the number of files. Partition them,
+    // so that a read loads only one part. Unpartitioned, they take 1 MB per file and overflow the cache of a large
+    // store.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
@@ -164,7 +164,7 @@ fn read_error(e: &rocksdb::Error) -> StoreError {
     let why = e.to_string();
     match e.kind() {
         ErrorKind::Corruption => StoreError::Corrupt(why),
-        // A file that is gone, or shorter than it was.
+        // A missing or truncated file is corruption.
         ErrorKind::IOError if why.contains("No such file") || why.contains("truncated") => StoreError::Corrupt(why),
         ErrorKind::IOError if why.contains("No space left") => StoreError::Full(why),
         _ => StoreError::Io(why),
@@ -250,7 +250,7 @@ impl Engine for Rocks {
     }
 
     fn pressure(&self) -> f64 {
-        // It slows its writers down itself.
+        // RocksDB throttles its writers itself.
         0.0
     }
 

@@ -1,26 +1,27 @@
-//! Watches the free space of the disk, so that `Full` is said while the engine still has room for its own work.
+//! Monitors free disk space, and rejects writes with `Full` while the engine still has space for flushes and
+//! compactions.
 
 use mks_logic::port::{DiskSpace, FreeSpace, StoreError};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// The free space is looked up once per this many bytes of batches, and for each batch while there is too little.
+/// Free space is checked after this many bytes of batches, and for every batch while it is below the reserve.
 const LOOK_EVERY_BYTES: u64 = 1 << 20;
 
-/// And when this time has passed since: other programs write to the disk as well.
+/// Free space is also checked when the last check is this old, because other programs write to the disk too.
 const LOOK_EVERY_MS: u64 = 250;
 
-/// Who may use how much of the reserve.
+/// The class of a write, which decides how much of the disk reserve the write may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Need {
-    /// Nearly all of it: the epoch log, and what a node notes of itself. It is little, and without it the node does not
-    /// start. The rest keeps the engine from a write that the disk cuts short: it would take no further one.
+    /// The epoch log and the node's own metadata, which are small and needed to start. They may use all but 1/64 of the
+    /// reserve. That rest prevents a partial write, after which the engine would accept no further writes.
     Life,
-    /// Half of it: what has to go on for anything to become free. A partition that moves away, say, or a tombstone that
-    /// is purged.
+    /// Writes that are needed to free space, such as dropping a moved partition or purging tombstones. They may use
+    /// half of the reserve.
     Upkeep,
-    /// Nothing: records, and hints of them.
+    /// Records and hints. They may not use the reserve.
     Data,
 }
 
@@ -29,9 +30,11 @@ pub(crate) struct Room {
     directory: PathBuf,
     reserve: u64,
     opened: Instant,
-    /// When the free space was last looked up, in milliseconds since then.
+    /// Time of the last check of free space, in milliseconds since `opened`.
     looked_ms: AtomicU64,
+    /// Bytes of batches since the last check of free space.
     unseen: AtomicU64,
+    /// Whether free space was below the reserve at the last check.
     short: AtomicBool,
 }
 
@@ -42,10 +45,10 @@ impl Room {
         Self { directory, reserve, opened: Instant::now(), looked_ms, unseen, short: AtomicBool::new(false) }
     }
 
-    /// Whether a batch of `bytes` may go in.
+    /// Checks that the disk has enough free space for a batch of this size and class.
     ///
     /// # Errors
-    /// [`StoreError::Full`] when it may not, [`StoreError::Io`] when the file system does not answer.
+    /// [`StoreError::Full`] if it has not, and [`StoreError::Io`] if the free space can't be read.
     pub(crate) fn ask(&self, bytes: u64, need: Need) -> Result<(), StoreError> {
         let unseen = self.unseen.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let now_ms = self.opened.elapsed().as_millis() as u64;
@@ -71,35 +74,36 @@ impl Room {
         Ok(())
     }
 
-    /// What there is for the engine's own work.
+    /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn look(&self) -> FreeSpace {
         match self.free() {
-            // Below what upkeep may use: what it needs may be gone because nothing was given back yet.
+            // The threshold is well below the limit of cleanup writes, because free space may reach that limit before
+            // the engine has reclaimed any.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Spent,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,
         }
     }
 
-    /// `None`: the file system does not answer.
+    /// The free space and the reserve, or `None` if the free space can't be read.
     pub(crate) fn space(&self) -> Option<DiskSpace> {
         self.free().ok().map(|free_bytes| DiskSpace { free_bytes, reserve_bytes: self.reserve })
     }
 
-    /// Whether there is less than the reserve now. A file system that does not answer says nothing.
+    /// Whether free space is below the reserve right now. Returns false if the free space can't be read.
     pub(crate) fn is_used_up(&self) -> bool {
         self.free().is_ok_and(|free| free < self.reserve)
     }
 
-    /// Whether there was too little at the last look.
+    /// Whether free space was below the reserve at the last check by [`Self::admit`].
     pub(crate) fn is_short(&self) -> bool {
         self.short.load(Ordering::Relaxed)
     }
 
-    /// Bytes that are free.
+    /// Free space of the file system, bytes.
     ///
     /// # Errors
-    /// [`StoreError::Io`] when the file system does not answer.
+    /// [`StoreError::Io`] if `statvfs` fails.
     pub(crate) fn free(&self) -> Result<u64, StoreError> {
         let directory = self.directory.display();
         let disk = rustix::fs::statvfs(&self.directory)

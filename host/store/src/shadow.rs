@@ -1,16 +1,14 @@
-//! A second engine that gets the same batches as the store's own, and is compared with it: how an operator sees what an
-//! engine makes of his load before he relies on it.
+//! Mirrors all writes to a second (shadow) engine and compares the two, so operators can try an engine under real load.
 //!
-//! It stands below the adapters, so that both engines get the same bytes. Nobody reads from it and nobody waits for it:
-//! the store hands it each batch that it has written, in a queue that is bounded in bytes, and a thread of its own does
-//! the rest (`follow`). A writer that waited, however shortly, would let a slow shadow set the pace of the node; so the
-//! batch that does not fit ends the shadow, as does any error of it: a copy that misses a batch is no comparison. It is
-//! filled anew at the next start.
+//! The shadow is below the adapters, so both engines get identical bytes. It serves no reads, and writers never wait
+//! for it, since a slow shadow would then slow down the node. Each written batch goes into a bounded queue, which the
+//! shadow's thread applies (`follow`). A full queue or any error stops the shadow, because a copy that misses a batch
+//! can't be compared. The next start backfills a new shadow.
 //!
-//! Whether both hold the same at a start is said by a mark, a file beside the shadow's store with the number of the
-//! store's last beacon: left when the store was closed and the shadow had all of it on the disk, and taken away before
-//! anything is written. A process that is killed leaves none, and then the shadow is filled anew: its last batches may
-//! have been in the queue, and nobody can tell such a lag from a fault of the engine.
+//! A file in the shadow's directory, the *mark*, shows at startup that both engines are in sync. It holds the number of
+//! the primary's last beacon. The mark is written at a clean shutdown after the shadow is synced, and removed before
+//! the next write. A killed process leaves no mark, and the shadow is backfilled again: batches lost from the queue
+//! would look like a bug of the engine.
 
 mod follow;
 
@@ -35,32 +33,34 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// The mark's name in the shadow's directory.
+/// Name of the mark file, which shows that the shadow was in sync with the primary store at the last shutdown.
 const MARK: &str = "even";
 
-/// How long a store that closes waits for the shadow to take what is in the queue.
+/// How long a closing store waits for the shadow to drain its queue.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How long the thread sleeps on an empty queue before it asks to be woken: a writer that has to wake somebody pays for
-/// it, and so pays only now and then.
+/// How long the shadow's thread sleeps on an empty queue before it blocks on the condition variable. This spares most
+/// writers the cost of a wake-up.
 const NAP: Duration = Duration::from_millis(2);
 
-/// Differences that are shown; the others are only counted.
+/// Maximum number of differences that the statistics list. Further differences are only counted.
 const SAMPLES_MAX: usize = 5;
 
-/// What a shadow begins with.
+/// What the shadow's thread needs to open the shadow engine.
 pub(crate) struct Second {
     directory: PathBuf,
     options: ShadowOptions,
     adapters: Adapters,
-    /// Bytes that it leaves free on the disk: the store is told `Full` well after the shadow has gone.
+    /// Bytes that the shadow leaves free on the disk. This is twice the primary's reserve, so the shadow stops well
+    /// before clients get `Full`.
     reserve_bytes: u64,
-    /// Whether it holds what the store holds.
+    /// Whether the shadow has the same data as the primary store, and so needs no backfill.
     even: bool,
 }
 
-/// Looks at what there is of a shadow before the store takes its first batch. Without one in the options, what an
-/// earlier one has left is of no use any more and goes. `reserve` is what the store leaves free, bytes.
+/// Determines whether an existing shadow is in sync. Must run before the primary store's first write.
+///
+/// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the primary's reserve, bytes.
 pub(crate) fn prepare(
     home: &Home<'_>,
     asked: Asked<'_>,
@@ -91,7 +91,8 @@ pub(crate) fn prepare(
     }))
 }
 
-/// The beacon of the store when its shadow held the same; none where nothing says that it did.
+/// Reads the mark: the primary's beacon number at which the shadow was in sync. Returns `None` if there is no valid
+/// mark.
 pub(crate) fn mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {
         Ok(text) => Ok(text.parse().ok()),
@@ -100,7 +101,7 @@ pub(crate) fn mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
     }
 }
 
-/// The same, and takes the mark away, durably: from now on the two may differ.
+/// Reads the mark and removes it durably, because the primary store and the shadow may diverge from here on.
 pub(crate) fn take_mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
     let mark = mark(home)?;
     let taken = match fs::remove_file(home.shadow().join(MARK)) {
@@ -118,14 +119,14 @@ fn leave_mark(directory: &Path, beacon: u64) -> io::Result<()> {
     files::sync_directory(directory)
 }
 
-/// The store's hold on its shadow.
+/// The primary store's handle to the shadow's thread and queue.
 pub(crate) struct Shadow {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Shadow {
-    /// Begins to follow `store`. Both views and batches are in the order of `line`.
+    /// Starts the shadow's thread. `write_lock` orders its snapshots of `store` with the queued batches.
     pub(crate) fn start(second: Second, store: Arc<dyn Engine>, line: Arc<Mutex<Line>>) -> Self {
         let shared = Arc::new(Shared::new(second.options.engine.engine.name(), second.options.queue_bytes_max));
         let thread = thread::Builder::new().name("shadow".into()).spawn({
@@ -137,12 +138,12 @@ impl Shadow {
         Self { shared, thread: thread.ok() }
     }
 
-    /// Whether it has any use for more batches.
+    /// Whether the shadow still accepts batches.
     pub(crate) fn takes(&self) -> bool {
         self.shared.takes.load(Ordering::Relaxed)
     }
 
-    /// The store has written a batch, in this time. The caller holds the line.
+    /// Queues a batch that the primary engine has written in `write_time`. The caller holds the write lock.
     pub(crate) fn offer(&self, batch: Batch, bytes: u64, wrote: Duration) {
         let shared = &*self.shared;
         let mut queue = lock(&shared.queue);
@@ -163,8 +164,8 @@ impl Shadow {
         }
     }
 
-    /// The store is closed. With a `beacon` it closed in good order, and a shadow that has all of it says so for the
-    /// next start.
+    /// Lets the shadow drain its queue, and joins its thread. `beacon` is set after a clean close of the primary store;
+    /// a shadow that is in sync then writes it to the mark.
     pub(crate) fn close(self, beacon: Option<u64>) {
         lock(&self.shared.queue).closing = Some(Closing { beacon, until: Instant::now() + DRAIN_MAX });
         self.shared.more.notify_one();
@@ -183,7 +184,7 @@ impl Shadow {
     }
 }
 
-/// What waits for the shadow.
+/// The batches that the shadow has not applied yet, and the state that writers update with them.
 #[derive(Default)]
 struct Queue {
     batches: VecDeque<(Batch, u64)>,
@@ -194,14 +195,16 @@ struct Queue {
     closing: Option<Closing>,
 }
 
-/// The store is closed.
+/// The request to shut the shadow down, after the primary store has closed.
 #[derive(Clone, Copy)]
 struct Closing {
+    /// The primary's last beacon, if it closed cleanly.
     beacon: Option<u64>,
+    /// Deadline for draining the queue.
     until: Instant,
 }
 
-/// What the writers of the store and the thread of the shadow have in common. No lock is held while an engine works.
+/// State shared by the primary's writers and the shadow's thread. None of its locks is held during a call to an engine.
 struct Shared {
     queue_bytes_max: u64,
     queue: Mutex<Queue>,
@@ -213,9 +216,9 @@ struct Shared {
 /// What the shadow's thread does next.
 enum Next {
     Apply(Batch, u64),
-    /// Nothing waits, and the time has come.
+    /// The queue is empty, and the next backfill or comparison step is due.
     Due,
-    /// The store is closed, and nothing waits.
+    /// The primary store is closed, and the queue is empty.
     Close(Option<u64>),
     Ended,
 }
@@ -288,12 +291,12 @@ impl Shared {
         lock(&self.queue).closing.is_some()
     }
 
-    /// Whether so much waits that nothing else should be done.
+    /// Whether the queue is more than a quarter full. The shadow's thread then postpones backfill and comparisons.
     fn is_pressed(&self) -> bool {
         lock(&self.queue).bytes > self.queue_bytes_max / 4
     }
 
-    /// What the shadow is about, unless a writer has just ended it.
+    /// Sets the shadow's state, unless the shadow has already stopped.
     fn reached(&self, state: ShadowState) {
         let mut stats = lock(&self.stats);
         if !stats.state.has_ended() {
@@ -313,7 +316,7 @@ impl Shared {
         stats.compared += compared.entries;
         stats.differing += compared.differing.len() as u64;
         for sample in compared.differing.iter().map(ToString::to_string) {
-            // The same comes round again.
+            // Comparisons cycle through the tables, so they find the same difference repeatedly.
             if stats.samples.len() < SAMPLES_MAX && !stats.samples.contains(&sample) {
                 stats.samples.push(sample);
             }

@@ -1,4 +1,4 @@
-//! What a store is made of: an engine, and the adapters between it and the values.
+//! Describes the storage stack of a node: an engine, and the adapters that transform values in front of it.
 
 use crate::chain::Chain;
 use crate::options::{Engine, Options};
@@ -6,26 +6,26 @@ use mks_logic::port::Adapt;
 use std::fmt;
 use std::sync::Arc;
 
-/// Version of the layout of a store's directory, and of what the tables' keys mean to the engines.
+/// Format version of a store with a native engine and no adapters. It covers the directory layout and reserved keys.
 pub(crate) const FORMAT: u32 = 1;
 
-/// The same of a store behind adapters, whose values make no sense to those who don't know of any.
+/// Format version of a store with adapters. A release without adapter support would misread its values, and rejects it.
 pub(crate) const FORMAT_ADAPTED: u32 = 2;
 
-/// The same of a store whose engine is a component, with adapters or without.
+/// Format version of a store whose engine is a plugin, with or without adapters.
 pub(crate) const FORMAT_COMPONENT: u32 = 3;
 
-/// What stands between the values of a store and its engine.
+/// The storage adapters that transform values on their way to and from the engine.
 #[derive(Clone, Default)]
 pub struct Adapters {
-    /// The one nearest to the node first. Empty: values lie in the engine as they are.
+    /// The active adapters, in the order in which a write passes them. If empty, the engine stores values unchanged.
     pub chain: Vec<Arc<dyn Adapt>>,
-    /// Others, to read what an earlier chain wrote.
+    /// Previous adapters, used only to read the old store during a migration.
     pub earlier: Vec<Arc<dyn Adapt>>,
 }
 
 impl Adapters {
-    /// What a store of this engine is made of behind them.
+    /// The stack that consists of the active adapters and `engine`.
     #[must_use]
     pub fn stack(&self, engine: Engine) -> Stack {
         Stack { engine, forms: self.chain.iter().map(|adapter| adapter.form().to_owned()).collect() }
@@ -39,12 +39,11 @@ impl fmt::Debug for Adapters {
     }
 }
 
-/// What a store is made of: an engine, and the forms in which adapters leave values before they come to it.
+/// Identifies how a store was written: its engine, and the value formats of its adapters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stack {
-    /// The engine.
     pub engine: Engine,
-    /// See [`Adapt::form`]; the one nearest to the node first.
+    /// The [`Adapt::form`] of each adapter, in the order in which a write passes them.
     pub forms: Box<[String]>,
 }
 
@@ -55,7 +54,7 @@ impl fmt::Display for Stack {
     }
 }
 
-/// What is to be opened.
+/// The options and adapters that the caller wants to open a store with.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked<'a> {
     pub(crate) options: &'a Options,

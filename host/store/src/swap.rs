@@ -1,18 +1,18 @@
-//! A store gets another engine, or other adapters in front of it: everything is copied, read back, and only then takes
-//! the old one's place.
+//! Migrates a store to another engine or adapter chain: copies all tables, verifies the copy, and swaps the
+//! directories.
 //!
-//! A node keeps more in its store than data that other owners have as well: its place in the cluster, its votes in the
-//! epoch log, writes that it holds for others. So nothing less than a copy of all tables will do.
+//! All tables are copied, because other replicas can't restore everything. The node's identity, its Raft votes and its
+//! hints exist only in this store.
 //!
-//! What a crash may leave, and what the next opening makes of it:
+//! The states that a crash can leave, and how the next start recovers:
 //!
 //! ```text
-//! live = old                       the copy begins anew, or the config has thought better of it
-//! live = old, building = new       the same: nobody knows whether the copy is whole
-//! replaced = old, building = new   it is: the one that the config names goes to its place
-//! replaced = old, live = new       the same: the new one has not been written to since
-//! live = new, building = old       the new one has opened: the old one goes
-//! live = new
+//! live = old                       the copy restarts, unless the configuration was reverted
+//! live = old, building = new       the copy may be incomplete: it is deleted, and restarts likewise
+//! replaced = old, building = new   the copy is complete: the configured store becomes `live`
+//! replaced = old, live = new       the new store has had no writes: the configured store becomes `live`
+//! live = new, building = old       the new store has opened: the old store is deleted
+//! live = new                       the migration is complete
 //! ```
 
 use crate::chain::Chain;
@@ -30,51 +30,47 @@ use std::fs;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What is written at once, bytes. Whoever watches is told as often.
+/// Size of one batch of the copy, bytes. Progress is reported after each batch.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// How far a copy is.
+/// Progress of a migration to another engine or adapter chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Swapping {
-    /// What has the data.
     pub from: Stack,
-    /// What gets it.
     pub to: Stack,
-    /// Whether the copy is being read back; that is the second half.
+    /// False while the data is copied, and true while the copy is read back for verification.
     pub checking: bool,
-    /// Entries of all tables that were copied, or read back.
+    /// Entries of all tables that the current phase has copied or verified.
     pub entries: u64,
-    /// About how many it will be: the old engine's guess.
+    /// The old engine's estimate of its number of records.
     pub about: u64,
 }
 
-/// A copy that was made, and read back the same.
+/// The result of a completed and verified migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Migrated {
-    /// What had the data.
     pub from: Stack,
-    /// What has them now.
     pub to: Stack,
-    /// What was copied.
+    /// The entry count and digest of each copied table.
     pub tables: Vec<TableSum>,
-    /// Bytes on the disk that the data took before.
+    /// Size of the old store on disk.
     pub bytes_before: u64,
-    /// Bytes that they take now.
+    /// Size of the new store on disk.
     pub bytes_after: u64,
 }
 
-/// What a table holds, in order, and as whoever wrote it reads it.
+/// The entry count and digest of a table. The digest covers unpacked values, so it does not depend on the adapters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableSum {
-    /// Which one.
     pub table: Table,
-    /// Keys, one of the store's own among them.
+    /// Number of keys, including the table's beacon.
     pub entries: u64,
-    /// A hash over all keys and values.
+    /// A hash over all keys and values, in key order.
     pub digest: u64,
 }
 
-/// Settles which of two stores lives where a crash left both, by names alone: the one that is `asked` for.
+/// Recovers from a crash during the swap of the directories. Only renames are needed: the old store becomes `live` if
+/// it matches `asked`, and otherwise the new store does.
 pub(crate) fn resume(home: &Home<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.has(&replaced)? {
@@ -83,7 +79,7 @@ pub(crate) fn resume(home: &Home<'_>, asked: &Stack) -> Result<(), OpenError> {
     let back = Marker::read(home, &replaced)?.stack == *asked;
     let lives = home.has(&home.live())?;
     if back && lives {
-        // Beside both of them there can only be a copy that never took its place.
+        // If `live` and `replaced` both exist, `building` can only be a copy that was never activated.
         sweep(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -101,11 +97,11 @@ pub(crate) fn tell_of_old(home: &Home<'_>) {
     }
 }
 
-/// What lives has opened: whatever lies beside it goes.
+/// Deletes `building` and `replaced`. Call this only after the store in `live` has opened.
 pub(crate) fn clear(home: &Home<'_>) -> Result<(), OpenError> {
     sweep(home)?;
     if home.has(&home.replaced())? {
-        // In one step, so that what is called `replaced` is always whole.
+        // Rename before deleting, so that a crash never leaves an incomplete store under the name `replaced`.
         home.rename(&home.replaced(), &home.building())?;
         sweep(home)?;
     }
@@ -123,8 +119,8 @@ fn sweep(home: &Home<'_>) -> Result<(), OpenError> {
     })
 }
 
-/// Copies what lives in `home` to the engine and behind the adapters that are asked for, and puts the copy in its
-/// place. The old one stays beside it until [`clear`].
+/// Copies the live store to the requested engine and adapters, and makes the copy the live store. The old store remains
+/// in `replaced` until [`remove_old_stores`].
 pub(crate) fn swap(
     home: &Home<'_>,
     made: &Marker,
@@ -141,10 +137,10 @@ pub(crate) fn swap(
         return Err(OpenError::WrongEngine { directory: home.directory.to_owned(), found, asked: to });
     }
     let chain = chain_of(home, &found, asked)?;
-    // What an earlier try left would only take room.
+    // Free the space of a copy that an earlier attempt left behind.
     sweep(home)?;
     let (engine, _) = home.start(&home.live(), made, options).inspect_err(|_| tell_of_old(home))?;
-    // It has opened, so what it took the place of can go: it will be called `replaced` itself.
+    // The live store has opened, so its predecessor can be deleted. That frees the name `replaced` for this swap.
     clear(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let room = Room::new(home.directory.to_owned(), reserve);
@@ -170,7 +166,7 @@ pub(crate) fn swap(
     Ok(Migrated { from: found, to, tables, bytes_before: needed, bytes_after })
 }
 
-/// The adapters that read what a store holds.
+/// Builds the chain that reads the existing store, from the configured and the previous adapters.
 fn chain_of(home: &Home<'_>, found: &Stack, asked: Asked<'_>) -> Result<Chain, OpenError> {
     let known = || asked.adapters.chain.iter().chain(&asked.adapters.earlier);
     let reader = |form: &String| {
@@ -200,8 +196,8 @@ impl Read for Side<'_> {
     }
 }
 
-/// Makes a copy of `old` that holds the same when it is opened, all of it on the disk. Returns what it holds, and how
-/// many bytes it takes.
+/// Copies `old` to `building`, reopens and verifies the copy, and syncs its files. Returns the digests of its tables
+/// and its size on disk in bytes.
 fn build(
     home: &Home<'_>,
     old: &Side<'_>,
@@ -223,14 +219,14 @@ fn build(
     Ok((copied, bytes))
 }
 
-/// Whoever asked for the copy.
+/// Reports the progress of a migration to the caller's callback.
 struct Watch<'a> {
     told: Swapping,
     watch: &'a mut dyn FnMut(Swapping) -> bool,
 }
 
 impl Watch<'_> {
-    /// Tells that so many more entries are done.
+    /// Adds `entries` to the progress and reports it. Fails if the callback cancels the migration.
     fn tell(&mut self, home: &Home<'_>, entries: usize) -> Result<(), OpenError> {
         self.told.entries += entries as u64;
         if (self.watch)(self.told.clone()) {
@@ -254,7 +250,7 @@ impl TableSum {
     }
 }
 
-/// Puts everything that `old` holds into `new`; the sums of the tables.
+/// Copies all tables from `old` to `new`, and returns their digests.
 fn copy(
     home: &Home<'_>,
     old: &Side<'_>,
@@ -279,7 +275,8 @@ fn copy(
     Ok(sums)
 }
 
-/// The old one goes when this is done: what the new one gives back has to be the same, byte by byte.
+/// Reads the copy back and compares its digests with `copied`. The old store is deleted afterwards, so every byte must
+/// match.
 fn check(home: &Home<'_>, new: &Side<'_>, copied: &[TableSum], watch: &mut Watch<'_>) -> Result<(), OpenError> {
     (watch.told.checking, watch.told.entries) = (true, 0);
     for copied in copied {
@@ -297,7 +294,7 @@ fn check(home: &Home<'_>, new: &Side<'_>, copied: &[TableSum], watch: &mut Watch
     Ok(())
 }
 
-/// All entries of a table, and the store's own one at its end, in batches and with their bytes.
+/// Passes all entries of `table`, including its beacon, to `take` in batches, each with its size in bytes.
 fn in_batches(
     home: &Home<'_>,
     from: &dyn Read,

@@ -1,27 +1,27 @@
-//! Slows writers down in proportion to the engine's backlog, so that it never has to stop them.
+//! Throttles writers according to the engine's backlog (backpressure), so that the engine never has to stall them.
 
 use std::time::Duration;
 
-/// A byte written at full pressure costs its writer this long: 2 MB/s, about the least a disk that works will flush.
+/// Delay per byte at full pressure. It equals 2 MB/s, about the lowest flush rate of a working disk.
 const NANOS_PER_BYTE_AT_FULL: f64 = 500.0;
 
-/// Longest wait of one batch before the backlog is looked at again.
+/// Longest delay of one batch before the backlog is checked again.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Waits shorter than this are saved up: a sleep is not exact enough for them.
+/// Shorter delays are accumulated, because `sleep` is not precise enough for them.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 
-/// The waiting that a writer owes.
+/// Computes the delay of each write, and accumulates delays that are too short to sleep.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
     owed: Duration,
 }
 
 impl Throttle {
-    /// How long the writer of `bytes` should wait at `pressure` (0 to 1), zero nearly always.
+    /// Returns how long the writer of `bytes` must wait at `pressure` (0 to 1). The result is nearly always zero.
     ///
-    /// The wait grows with the square of the pressure: hardly felt at first, and at any speed of the disk there is a
-    /// pressure at which as much comes in as goes out.
+    /// The delay grows with the square of the pressure, so a small backlog costs almost nothing. For any disk speed,
+    /// there is a pressure at which the write rate equals the flush rate.
     pub(crate) fn charge(&mut self, bytes: u64, pressure: f64) -> Duration {
         let pressure = pressure.clamp(0.0, 1.0);
         let nanos = bytes as f64 * NANOS_PER_BYTE_AT_FULL * pressure * pressure;

@@ -1,4 +1,5 @@
-//! A closed store and its shadow: compared whole, and exchanged.
+//! Offline operations on a store and its shadow: a full comparison, and the promotion of the shadow to the primary
+//! store.
 
 use crate::compare::{Difference, Place, Side, compare};
 use crate::directory::{Home, Marker};
@@ -11,73 +12,76 @@ use crate::{shadow, swap};
 use mks_logic::port::Table;
 use std::fs;
 
-/// What is read at once of each side, bytes. Whoever watches is told as often.
+/// Bytes that are read from each store per page. Progress is reported after each page.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Differences that are kept; the others are only counted.
+/// Maximum number of differences that the result lists. Further differences are only counted.
 const SAMPLES_MAX: usize = 20;
 
-/// A store and its shadow, compared: whole, or as far as it is while it is watched.
+/// The result of comparing a store with its shadow. Progress callbacks get the partial result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// What the store is made of.
+    /// The engine and adapters of the primary store.
     pub store: Stack,
-    /// What the shadow is made of.
+    /// The engine and adapters of the shadow.
     pub shadow: Stack,
-    /// What was compared.
+    /// The counts of each table that was compared.
     pub tables: Vec<TableCompared>,
     /// The first differences.
     pub samples: Vec<Difference>,
-    /// About how many records there are: the store's guess.
+    /// The primary engine's estimate of its number of records.
     pub about: u64,
-    /// Bytes that the store takes on the disk.
+    /// Size of the primary store on disk.
     pub store_bytes: u64,
-    /// Bytes that the shadow takes.
+    /// Size of the shadow on disk.
     pub shadow_bytes: u64,
 }
 
-/// A table of two stores, compared.
+/// The result of comparing one table of a store with its shadow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableCompared {
-    /// Which one.
     pub table: Table,
-    /// Entries that one of the two has, or both.
+    /// Number of keys that are in at least one of the two stores.
     pub entries: u64,
-    /// Those of them that are not the same in both.
+    /// Number of keys that are missing in one store or have different values.
     pub differing: u64,
 }
 
 impl Verified {
-    /// Entries of all tables.
+    /// Number of compared keys in all tables.
     #[must_use]
     pub fn entries(&self) -> u64 {
         self.tables.iter().map(|table| table.entries).sum()
     }
 
-    /// Those of them that are not the same in both.
+    /// Number of differing keys in all tables.
     #[must_use]
     pub fn differing(&self) -> u64 {
         self.tables.iter().map(|table| table.differing).sum()
     }
 }
 
-/// Compares all that the closed store in `options.directory` holds with its shadow. Changes nothing. `watch` hears now
-/// and then how far it is. Of the other options, those of a cache count.
+/// Compares all data of the closed store in `options.directory` with its shadow, and changes nothing.
+///
+/// `on_progress` is called after each page. The engines are taken from the marker files, not from `options`.
 ///
 /// # Errors
-/// [`OpenError::NoShadow`] and [`OpenError::ShadowNotEven`] where there is nothing to compare, others where one of the
-/// two can't be opened or read. Differences are no error.
+/// [`OpenError::NoShadow`] or [`OpenError::ShadowNotInSync`] if there is no shadow to compare with. Other errors if a
+/// store can't be opened or read. Differences are not an error.
 pub fn verify(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
     let home = Home { directory: &options.directory };
     let _lock = home.lock()?;
     compare_all(&home, options, watch)
 }
 
-/// The same, and where nothing differs the shadow takes the place of the store. That stays beside it until the next
-/// opening, which gets the one that it asks for and removes the other. The shadow is not followed any more.
+/// Runs [`verify`] and, if there is no difference, makes the shadow the primary store.
+///
+/// The old primary remains in `replaced`. The next start keeps the store with the configured engine, and deletes the
+/// other. No shadow is left.
 ///
 /// # Errors
-/// As [`verify`]. A crash on the way leaves the one or the other in its place, and whole.
+/// The errors of [`verify`], or a failed rename. After a crash, one of the two stores is still complete and can be
+/// opened.
 pub fn promote(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
     let home = Home { directory: &options.directory };
     let _lock = home.lock()?;
@@ -88,7 +92,7 @@ pub fn promote(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Ve
     let directory = home.shadow();
     let second = Home { directory: &directory };
     shadow::take_mark(&home)?;
-    // From here on as after a copy: see `swap`.
+    // The remaining renames are those of a migration, so the crash recovery in `swap` covers them.
     swap::clear(&home)?;
     home.rename(&second.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;
@@ -98,7 +102,7 @@ pub fn promote(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Ve
     Ok(verified)
 }
 
-/// The engine that made what lives in `home`, and its last beacon.
+/// Opens the live store in `home`. Returns its engine, its stack and the number of its last beacon.
 fn start(home: &Home<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
     let made = Marker::read(home, &home.live())?;
     if !options.has(made.stack.engine) {

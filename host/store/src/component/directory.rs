@@ -1,4 +1,4 @@
-//! The one directory that an engine in the sandbox has: plain names, no way out, and a bound on everything.
+//! File access for a plugin engine, confined to one flat directory, with limits on names, files and open descriptors.
 
 use crate::mutex::lock;
 use mks_logic::port::{FileError, Files};
@@ -15,26 +15,26 @@ use std::sync::{Arc, Mutex};
 const NAME_BYTES_MAX: usize = 64;
 /// Files that a directory may have.
 const FILES_MAX: usize = 16 << 10;
-/// Files kept open. One beyond that is opened again when it is used.
+/// Maximum number of cached file descriptors. The least recently used file is closed, and reopened on demand.
 const OPEN_MAX: usize = 256;
 
-/// See the module.
+/// The only directory that a plugin engine can access. It tracks which files need an fsync.
 pub(crate) struct Directory {
     directory: File,
     state: Mutex<State>,
-    /// Held across an fsync of everything: whoever finds nothing left to sync must not overtake the one that syncs it.
+    /// Held during every fsync. A caller that finds no dirty files must still wait for a running fsync of those files.
     syncing: Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
     open: BTreeMap<String, Used>,
-    /// Uses of files: who was used last.
+    /// Counts file accesses. It is the clock for the LRU eviction from `open`.
     uses: u64,
-    /// What an fsync has not covered yet.
+    /// Files that were written since their last fsync.
     unsynced: Vec<Arc<Opened>>,
     names_unsynced: bool,
-    /// An fsync failed: the next one would say that all is well, and it would not be.
+    /// Set after a failed fsync, and never cleared. A retry could succeed although the data is lost.
     failed: bool,
 }
 
@@ -48,7 +48,7 @@ struct Opened {
     length: AtomicU64,
 }
 
-/// A letter or a digit first: so there is no `..`, and no way to another directory.
+/// Validates a file name. It must start with a letter or digit and contain no `/`, so it can't leave the directory.
 fn check(name: &str) -> Result<(), FileError> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_name = name.len() <= NAME_BYTES_MAX
@@ -63,7 +63,7 @@ fn told(doing: &str, name: &str, e: &io::Error) -> FileError {
         ErrorKind::AlreadyExists => FileError::Exists,
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => FileError::Full,
         _ => {
-            // The engine only hears that it failed.
+            // The plugin only gets a generic error, so log the cause here.
             tracing::error!("the storage engine can't {doing} its file {name}: {e}");
             FileError::Failed
         }
@@ -88,7 +88,7 @@ impl Directory {
     }
 
     fn add(&self, state: &mut State, name: &str, more: OFlags) -> io::Result<Arc<Opened>> {
-        // What is no file of its own, a link for one, is not opened.
+        // `NOFOLLOW` rejects symbolic links, and `RDWR` rejects directories.
         let how = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC | more;
         let file = File::from(openat(&self.directory, name, how, Mode::from_raw_mode(0o644))?);
         let length = AtomicU64::new(file.metadata()?.len());
@@ -101,7 +101,7 @@ impl Directory {
         Ok(file)
     }
 
-    /// What was written before will be covered by the next fsync.
+    /// Marks `file` as dirty, so that the next [`Self::sync_all`] covers it.
     fn wrote(&self, file: &Arc<Opened>) {
         let unsynced = &mut lock(&self.state).unsynced;
         if !unsynced.iter().any(|known| Arc::ptr_eq(known, file)) {
@@ -109,7 +109,8 @@ impl Directory {
         }
     }
 
-    /// Brings everything that was written so far to the disk, while others go on. Never tried again after a failure.
+    /// Syncs all dirty files and directory entries, without blocking reads and writes. After a failure, every later
+    /// call fails.
     pub(crate) fn sync_all(&self) -> io::Result<()> {
         let _turn = lock(&self.syncing);
         let (files, names) = {
@@ -130,7 +131,7 @@ impl Directory {
     }
 
     fn sync_one(&self, name: &str, file: &File) -> Result<(), FileError> {
-        // Of two fsyncs of one file at once only one hears that writing failed.
+        // Linux reports a write error to only one of two concurrent fsyncs on a descriptor, so fsyncs are serialized.
         let _turn = lock(&self.syncing);
         if lock(&self.state).failed {
             return Err(FileError::Failed);
@@ -171,7 +172,7 @@ impl Files for Directory {
 
     fn read(&self, name: &str, offset: u64, length: u32) -> Result<Vec<u8>, FileError> {
         let opened = self.opened(name)?;
-        // Before any memory is taken for it.
+        // Check the range before allocating the buffer, as the plugin chooses `length`.
         if offset.saturating_add(length.into()) > opened.length.load(Ordering::Relaxed) {
             return Err(FileError::NotFound);
         }
@@ -185,7 +186,8 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // Half of it may be there. If it can't be cut off here, the engine's own cut has to find that it is.
+            // The write may be partial. Record the real length first: if this truncation fails, the plugin's own `cut`
+            // must not be skipped.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| told("cut", name, &e))?;
@@ -230,7 +232,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // The engine waits here, so nothing was written to it meanwhile. Whoever keeps it keeps its space on the disk.
+        // The plugin is blocked in this call, so the file is clean. A stale reference would keep a deleted file's space
+        // allocated.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }
@@ -263,13 +266,13 @@ mod tests {
             assert_eq!(files.rename("b", name), Err(FileError::BadName), "{name}");
         }
         std::os::unix::fs::symlink(outside.path(), home.path().join("link")).unwrap();
-        assert_eq!(files.append("link", b"x"), Err(FileError::Failed), "a link is followed nowhere");
+        assert_eq!(files.append("link", b"x"), Err(FileError::Failed), "symbolic links are not followed");
         fs::create_dir(home.path().join("inner")).unwrap();
         assert_eq!(files.length("inner"), Err(FileError::Failed), "a directory is no file");
     }
 
     #[test]
-    fn files_are_what_was_done_to_them() {
+    fn create_append_cut_rename_and_remove_work() {
         let (_home, files) = directory();
         assert_eq!(files.create("a.log"), Ok(()));
         assert_eq!(files.create("a.log"), Err(FileError::Exists));
@@ -288,18 +291,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_failed_append_leaves_is_cut_off_by_the_next_cut() {
+    fn a_cut_after_a_partial_append_is_not_skipped() {
         let (home, files) = directory();
         files.create("a.log").unwrap();
         files.append("a.log", b"one").unwrap();
-        // As after half of a write: more is there than is known, and what can only be read can't be cut either.
+        // Simulate a partial write: the file is longer than its cached length. The read-only descriptor makes
+        // truncation fail too.
         fs::write(home.path().join("a.log"), "one and").unwrap();
         let file = File::open(home.path().join("a.log")).unwrap();
         let broken = Used { file: Arc::new(Opened { file, length: AtomicU64::new(3) }), last: 0 };
         lock(&files.state).open.insert("a.log".to_owned(), broken);
         assert_eq!(files.append("a.log", b" and two"), Err(FileError::Failed));
         assert_eq!(files.length("a.log"), Ok(7));
-        assert_eq!(files.cut("a.log", 3), Err(FileError::Failed), "it is tried, and not taken for done");
+        assert_eq!(files.cut("a.log", 3), Err(FileError::Failed), "the truncation is attempted, not skipped");
     }
 
     #[test]

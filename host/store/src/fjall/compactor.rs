@@ -1,7 +1,7 @@
-//! Starts the compactions that fjall does not start.
+//! Runs overdue compactions that fjall fails to schedule.
 //!
-//! fjall looks for a compaction only after a flush. If the levels are busy at that moment, it does not look again. So
-//! level 0 can stay full, and writers that wait for it never cause the next flush.
+//! fjall tries to compact only after a flush, and does not retry if the levels are busy at that moment. So level 0 can
+//! stay full. The writers that it blocks then never cause the next flush.
 
 use super::{calm, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
@@ -11,13 +11,13 @@ use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// How often the trees are looked at while a compaction is due, and otherwise.
+/// How often level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
 /// Runs until the sender of `stopped` is dropped, or a compaction fails.
 ///
-/// After a failed compaction, the file `current` may name a version that the next flush overwrites. So it is fatal.
+/// A failed compaction is fatal, because fjall's file `current` may then name a version that the next flush overwrites.
 pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) -> Result<(), StoreError> {
     let mut period = IDLE_PERIOD;
     while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
@@ -31,7 +31,7 @@ pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receive
     Ok(())
 }
 
-/// Does what a worker of fjall does.
+/// Runs one compaction of `keyspace` in the same way as a worker of fjall.
 fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
     // Fails if a worker of fjall has failed.
     database.persist(PersistMode::Buffer).map_err(|error| read_error(&error))?;

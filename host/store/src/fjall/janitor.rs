@@ -1,5 +1,5 @@
-//! The threads that work beside fjall's own. They spread its bursts of disk work over time ([`super::write_back`],
-//! [`super::trash`]), and start compactions that are overdue ([`super::compactor`]).
+//! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`super::trash`]),
+//! and run overdue compactions ([`super::compactor`]).
 
 use super::compactor;
 use super::journal;
@@ -15,16 +15,16 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, s
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often growing files are looked at, and how often anything else.
+/// Polling interval of the helper threads while they have work (`BUSY`), and while they have none (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(2);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
-/// The threads end when this is dropped.
+/// Owns the helper threads of one fjall database. Dropping it stops and joins them.
 pub(super) struct Janitor {
     keyspaces: Vec<Keyspace>,
-    /// Tables that fjall had begun at the last commit.
+    /// Number of table files that fjall had started as of the last commit.
     begun: AtomicU64,
-    /// Both are `None` only while it is dropped.
+    /// Dropping `wake` and `running` stops the threads. Both are `None` only during `drop`.
     wake: Option<SyncSender<()>>,
     running: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
@@ -52,11 +52,11 @@ impl Janitor {
         Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
     }
 
-    /// Called after each commit. While clients write, a new table is noticed at once.
+    /// Wakes the write-back thread if fjall has started a new table file. Called after each commit.
     pub(super) fn committed(&self) {
         let begun = self.keyspaces.iter().map(|keyspace| keyspace.tree.next_table_id()).sum();
         if self.begun.swap(begun, Ordering::Relaxed) != begun {
-            // A full channel: the thread is about to look.
+            // If the channel is full, a wake-up is already pending.
             let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
         }
     }
@@ -71,7 +71,9 @@ impl Drop for Janitor {
     }
 }
 
-/// `next` has each keyspace with the number of the first table that was not seen yet.
+/// Finds new table files, writes them back as they grow, and sends their paths to the trash thread.
+///
+/// `next` pairs each keyspace with the id of its first table file that this thread has not seen yet.
 fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<PathBuf>) {
     let mut period = IDLE_PERIOD;
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
@@ -97,13 +99,14 @@ fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> 
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if collected.elapsed() >= IDLE_PERIOD {
-            // A table gets its number a moment before its file exists.
+            // fjall assigns a table id shortly before it creates the file, so new paths wait one round before they are
+            // opened.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
             trash.collect()?;
             collected = Instant::now();
         }
-        // The disk is free for others at least half of the time.
+        // Pause as long as the truncation took, which leaves at least half of the disk's time to other I/O.
         let begun = Instant::now();
         pause = if trash.free_piece() { begun.elapsed().max(BUSY_PERIOD) } else { IDLE_PERIOD };
     }

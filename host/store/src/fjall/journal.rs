@@ -1,14 +1,15 @@
-//! Looks at fjall's journals before fjall does.
+//! Validates fjall's journals (write-ahead logs) before fjall replays them.
 //!
-//! fjall 3.1 refuses a journal whose last batch was torn in its middle, which a power cut can do to a batch that spans
-//! several pages, and silently cuts one off at the first entry that it can't decode, which a flipped bit can do to
-//! batches that were acknowledged. The two are told apart here: every journal but the newest was synced before the
-//! next one was made, so damage in it is damage; the newest one ends where its valid batches end, and whether synced
-//! data lay behind is for the floor to say.
+//! fjall 3.1 rejects a journal whose last batch is torn in the middle, which a power cut can do to a multi-page batch.
+//! It also silently truncates a journal at the first undecodable entry, so a bit flip can drop acknowledged batches.
+//!
+//! This module distinguishes the two cases. Each journal is synced before the next one is created, so an invalid batch
+//! in an older journal is corruption. The newest journal is truncated after its last valid batch. The beacon check then
+//! detects whether synced data was lost.
 //!
 //! A batch is `1, items: u32, seqno: u64`, then per item `2, type: u8, compression: u8, keyspace: u64, key length: u16,
 //! value length: u32, stored length: u32, key, stored value` or `4, keyspace: u64`, then `3, xxh3 of all items: u64,
-//! "FJL", 3`; integers are little-endian. A journal is laid out in advance: zeros follow its end.
+//! "FJL", 3`; integers are little-endian. Journals are preallocated, so zeros follow the last batch.
 
 use mks_logic::port::StoreError;
 use std::fs::{self, File, OpenOptions};
@@ -23,10 +24,10 @@ const CLEAR: u8 = 4;
 const TRAILER: [u8; 4] = *b"FJL\x03";
 const READ_BYTES: usize = 1 << 20;
 
-/// Checks the journals in `directory` and cuts off what a crash left unfinished at the end of the newest.
+/// Validates the journals in `directory`, and truncates a torn batch at the end of the newest journal.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] when an older one is damaged; [`StoreError::Io`] when they can't be read.
+/// [`StoreError::Corrupt`] if an older journal is corrupt, and [`StoreError::Io`] if a journal can't be read.
 pub(super) fn check(directory: &Path) -> Result<(), StoreError> {
     let io = |e: io::Error| StoreError::Io(format!("the journals in {}: {e}", directory.display()));
     let mut journals = list(directory).map_err(io)?;
@@ -45,7 +46,7 @@ pub(super) fn check(directory: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The journals, oldest first. Other names are left to fjall.
+/// Lists the journal files (`NUMBER.jnl`) in `directory`, oldest first.
 pub(super) fn list(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut journals = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -59,7 +60,7 @@ pub(super) fn list(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(journals)
 }
 
-/// Where the whole batches of a journal end, unless only zeros follow.
+/// Returns the offset after the last valid batch of a journal, or `None` if only zeros follow that batch.
 fn first_damage(path: &Path) -> io::Result<Option<u64>> {
     let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
     let mut end = 0;
@@ -80,7 +81,7 @@ fn first_damage(path: &Path) -> io::Result<Option<u64>> {
     }
 }
 
-/// Reads one batch: its length, or `None` when it is not a whole and valid one.
+/// Reads one batch and returns its length in bytes, or `None` if the batch is incomplete or invalid.
 fn batch(source: &mut impl Read) -> io::Result<Option<u64>> {
     let Some([START, header @ ..]) = take::<13>(source)? else { return Ok(None) };
     let [a, b, c, d, ..] = header;
@@ -113,7 +114,7 @@ fn item(source: &mut impl Read, hash: &mut Xxh3) -> io::Result<Option<u64>> {
     }
 }
 
-/// Hashes the next `bytes` bytes without holding them; false when the journal ends before.
+/// Hashes the next `bytes` bytes in small chunks. Returns false if the journal ends first.
 fn feed(source: &mut impl Read, hash: &mut Xxh3, mut bytes: u64) -> io::Result<bool> {
     let mut piece = [0; 4096];
     while bytes > 0 {
@@ -129,7 +130,7 @@ fn feed(source: &mut impl Read, hash: &mut Xxh3, mut bytes: u64) -> io::Result<b
     Ok(true)
 }
 
-/// The next `N` bytes, or `None` at the end.
+/// Reads the next `N` bytes, or returns `None` if fewer are left.
 fn take<const N: usize>(source: &mut impl Read) -> io::Result<Option<[u8; N]>> {
     let mut bytes = [0; N];
     match source.read_exact(&mut bytes) {

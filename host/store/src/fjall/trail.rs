@@ -1,14 +1,12 @@
-//! Writes the journal back while it grows, and syncs it for those who wait.
+//! Syncs fjall's journal through separate file descriptors: in the background, and for durable writes.
 //!
-//! fjall syncs its journal with its writers shut out, at each flush of a memtable and when it begins a new journal.
-//! After many writes without a sync of their own that is all that they wrote, and a disk takes a tenth of a second for
-//! it. Here a thread follows the newest journal through a descriptor of its own, where it holds up nobody, so that
-//! little is left to sync. What RocksDB does with `wal_bytes_per_sync`.
+//! fjall blocks its writers while it syncs the journal, at each memtable flush and each journal rotation. After many
+//! unsynced writes, that fsync takes about 100 ms. So a thread syncs the newest journal as it grows, without blocking
+//! writers. RocksDB does the same with `wal_bytes_per_sync`.
 //!
-//! Linux tells each open file once that something written to it was lost. On fjall's own a thread of fjall's may be the
-//! one to hear it, and it stops the database only after it has let go of the journal: a sync of fjall's that waited for
-//! it would end well, and what that was for would be gone. So whoever waits is served through a file of ours, which
-//! hears it as well.
+//! Linux reports a write-back error only once per open file. On fjall's descriptor, a worker may consume the error, and
+//! it poisons the database only after it has unlocked the journal. A sync that waited for that lock would then succeed
+//! although its data is lost. So durable writes sync a separate descriptor, which gets its own report of the error.
 
 use super::journal;
 use crate::failure::Failure;
@@ -22,24 +20,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-/// Bytes in the journal, not synced by anybody, from which on the disk is asked to take them.
+/// Unsynced bytes in the journal at which a background sync starts.
 const UNSYNCED_MAX: u64 = 2 << 20;
 
-/// See the module.
+/// Syncs fjall's newest journal without taking fjall's journal lock.
 pub(super) struct Trail {
     directory: PathBuf,
-    /// What was the newest journal at the last sync. Held while it is synced: of two at once only one would hear that
-    /// something was lost.
+    /// The journal that was newest at the last sync. The lock is held during an fsync, because Linux would report an
+    /// error to only one of two concurrent calls.
     newest: Mutex<Option<(PathBuf, File)>>,
     unsynced: AtomicU64,
     failure: Failure,
-    /// `None` only while it is dropped.
+    /// Wakes the background thread. `None` only during `drop`.
     wake: Option<SyncSender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Trail {
-    /// Follows the journals in `directory`.
+    /// Starts the thread that syncs the journals in `directory` in the background.
     pub(super) fn start(directory: &Path, failure: Failure) -> io::Result<Self> {
         let mut newest = None;
         turn(directory, &mut newest)?;
@@ -56,18 +54,20 @@ impl Trail {
         })
     }
 
-    /// So many bytes were written. An error of an earlier write-back ends the store as one of a sync does: the kernel
-    /// may have thrown away what it could not write.
+    /// Counts `bytes` as written, and starts a background sync when enough have accumulated.
+    ///
+    /// Returns a fatal error if an earlier background sync has failed, because the kernel may have dropped the dirty
+    /// pages.
     pub(super) fn wrote(&self, bytes: u64) -> Result<(), StoreError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNSYNCED_MAX {
             self.unsynced.store(0, Ordering::Relaxed);
-            // A full channel: one is about to begin, and takes these bytes along.
+            // If the channel is full, a sync is already pending and will cover these bytes.
             let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
         }
         self.failure.check()
     }
 
-    /// Brings all that was written to the disk. Any error is the end of the store.
+    /// Makes all earlier writes to the journal durable. Any error stops the store.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         let mut newest = lock(&self.newest);
         let synced = turn(&self.directory, &mut newest)
@@ -95,14 +95,14 @@ fn not_written(error: &io::Error) -> String {
     format!("fjall's journal could not be written back: {error}")
 }
 
-/// Syncs the newest journal. Those before it were synced when it was begun.
+/// Syncs the newest journal. fjall has synced the older journals when it rotated them.
 fn write_back(directory: &Path) -> io::Result<()> {
     let Some((_, newest)) = journal::list(directory)?.pop() else { return Ok(()) };
     open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
 }
 
-/// Turns to the newest journal. fjall synced the one before when it began this one, but may have heard earlier that
-/// something of it was lost: so it is asked for once more.
+/// Points `newest` at the newest journal. After a rotation, this first syncs the previous journal again: fjall's own
+/// fsync of it may have missed an error that was already reported on fjall's descriptor.
 fn turn(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
     let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
     if newest.as_ref().is_some_and(|(known, _)| *known == path) {
@@ -115,7 +115,8 @@ fn turn(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()
     Ok(())
 }
 
-/// None when it was removed in this moment: what it held lies in tables, and a later one is there.
+/// Opens a journal. Returns `None` if fjall has just deleted it; its entries are then flushed, and a newer journal
+/// exists.
 fn open(path: &Path) -> io::Result<Option<File>> {
     match File::open(path) {
         Ok(journal) => Ok(Some(journal)),
@@ -129,25 +130,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_journal_is_written_back_and_an_error_ends_the_store() {
+    fn the_newest_journal_is_synced_in_the_background_and_an_error_is_fatal() {
         let directory = tempfile::tempdir().expect("a directory");
         assert!(write_back(directory.path()).is_ok(), "no journal yet");
         std::fs::write(directory.path().join("1.jnl"), "older").expect("a file");
         let trail = Trail::start(directory.path(), Failure::default()).expect("a thread");
-        trail.wrote(UNSYNCED_MAX - 1).expect("nothing to do");
-        trail.sync().expect("a file");
-        trail.wrote(UNSYNCED_MAX - 1).expect("nothing to do: it was synced");
-        // What is no file can't be synced.
+        trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold");
+        trail.sync().expect("the journal can be synced");
+        trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold again after the sync");
+        // A socket with the name of a journal makes the sync fail.
         std::os::unix::net::UnixListener::bind(directory.path().join("2.jnl")).expect("a socket");
-        // It asks for it, and may be told at once.
+        // This write starts the background sync, and may already return its error.
         let _ = trail.wrote(1);
         let begin = std::time::Instant::now();
         while trail.wrote(0).is_ok() {
-            assert!(begin.elapsed().as_secs() < 30, "the newest journal was never looked at");
+            assert!(begin.elapsed().as_secs() < 30, "the newest journal was never synced");
             std::thread::yield_now();
         }
         assert!(matches!(trail.wrote(0), Err(StoreError::Fatal(why)) if why.contains("written back")));
         std::fs::remove_file(directory.path().join("2.jnl")).expect("a socket");
-        assert!(trail.sync().is_err(), "what was lost is not there again");
+        assert!(trail.sync().is_err(), "the failure is permanent");
     }
 }

@@ -1,8 +1,8 @@
-//! Frees the space of deleted files piece by piece: what RocksDB's `DeleteScheduler` does.
+//! Frees the space of deleted files incrementally, like RocksDB's `DeleteScheduler`.
 //!
-//! Freeing a table or journal at once can block a disk for a tenth of a second, above all on a file system that is
-//! mounted with `discard`. So new files are held open here. fjall's removal then only takes their names, and they are
-//! truncated afterwards. The kernel frees the rest when the process ends, however it ends.
+//! Freeing a table file or journal at once can block a disk for 100 ms, especially on a file system mounted with
+//! `discard`. So this module keeps new files open. fjall's delete then only unlinks them, and they are truncated step
+//! by step afterwards. If the process exits or crashes, the kernel frees the rest.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -10,18 +10,18 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Files that are held open. Most files are deleted while they are young; the others are freed at once.
+/// Maximum number of files kept open. Most files are deleted soon after their creation; older files are freed at once.
 const HELD_MAX: usize = 64;
-/// Bytes that are freed at once.
+/// Bytes that one truncation frees.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Bytes that wait to be freed. Beyond this the disk does not keep up, and space matters more than latency.
+/// Limit of the bytes that wait to be freed. Beyond it, files are freed at once, as space matters more than latency.
 const WAITING_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Trash {
-    /// The oldest comes first.
+    /// Open files that fjall has not deleted yet, oldest first.
     held: VecDeque<(PathBuf, File)>,
-    /// Files without a name, each with its length.
+    /// Unlinked files that wait for truncation, each with its remaining length.
     waiting: VecDeque<(File, u64)>,
 }
 
@@ -32,7 +32,7 @@ impl Trash {
             return;
         }
         let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-        // Some network file systems count no names. Nothing may be truncated there.
+        // Some network file systems report a link count of 0 for live files. Such files must never be truncated.
         if file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
             self.held.push_back((path.to_owned(), file));
         }
@@ -41,8 +41,8 @@ impl Trash {
         }
     }
 
-    /// Finds the files that fjall has deleted. One with another name, such as a hard link of a backup, stays whole.
-    /// The error is that of an fsync.
+    /// Queues the files that fjall has deleted for truncation. Files with another hard link, such as a backup, are left
+    /// intact. Fails only if the fsync of a directory fails.
     pub(super) fn collect(&mut self) -> io::Result<()> {
         for (path, file) in std::mem::take(&mut self.held) {
             if !matches!(path.try_exists(), Ok(false)) {
@@ -52,7 +52,7 @@ impl Trash {
                 && metadata.len() > PIECE_BYTES
                 && let Some(Ok(directory)) = path.parent().map(File::open)
             {
-                // Without the fsync, a power cut could bring the name back with a part of the contents.
+                // Make the unlink durable first. Otherwise a power cut could bring the file back truncated.
                 directory.sync_all()?;
                 self.waiting.push_back((file, metadata.len()));
             }
@@ -63,7 +63,7 @@ impl Trash {
         Ok(())
     }
 
-    /// Frees one piece. Returns false when nothing waits.
+    /// Truncates the oldest deleted file by one step. Returns false if no file is waiting.
     pub(super) fn free_piece(&mut self) -> bool {
         let Some((file, bytes)) = self.waiting.front_mut() else { return false };
         *bytes = bytes.saturating_sub(PIECE_BYTES);
@@ -80,7 +80,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn only_a_file_without_any_name_is_truncated_and_in_pieces() {
+    fn only_a_file_without_hard_links_is_truncated_step_by_step() {
         let directory = tempfile::tempdir().unwrap();
         let [living, linked, deleted, backup] = ["1", "2", "3", "backup"].map(|name| directory.path().join(name));
         let mut trash = Trash::default();

@@ -1,10 +1,11 @@
-//! Writes table files back while they grow: what RocksDB does with `bytes_per_sync`.
+//! Writes table files back to disk incrementally while they grow, like RocksDB's `bytes_per_sync`.
 //!
-//! fjall writes a whole table to the page cache, and then syncs it. The disk is busy with that for tens of
-//! milliseconds, and each fsync of the journal waits behind it. In small pieces, the journal gets its turn in between.
+//! fjall writes a whole table file to the page cache and then syncs it. That occupies the disk for tens of
+//! milliseconds, and delays every fsync of the journal. With write-back in small pieces, the journal's fsyncs can run
+//! in between.
 //!
 //! A compaction calls [`WriteBack::catch_up`] from its filter, and so runs no faster than the disk. A flush has no such
-//! hook; a thread calls it then. Nothing here makes data durable. fjall's own fsync does that, and reports any error.
+//! hook, so a helper thread makes the call. Durability and error reporting remain the job of fjall's own fsync.
 
 use crate::mutex::lock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Bytes that the disk gets at once.
+/// Bytes that one `sync_file_range` call writes back.
 const PIECE_BYTES: u64 = 256 << 10;
 /// A file that has not grown for this time is complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
@@ -25,19 +26,20 @@ pub(super) struct WriteBack(Mutex<Vec<Growing>>);
 #[derive(Debug)]
 struct Growing {
     path: PathBuf,
-    /// `None` until fjall has created it.
+    /// `None` until fjall has created the file.
     file: Option<File>,
     written_back: u64,
     grew: Instant,
 }
 
 impl WriteBack {
-    /// fjall has begun this table.
+    /// Starts to track a table file that fjall has begun to write.
     pub(super) fn follow(&self, path: PathBuf) {
         lock(&self.0).push(Growing { path, file: None, written_back: 0, grew: Instant::now() });
     }
 
-    /// Writes back all whole pieces, and waits for them. Returns false when no file is left to follow.
+    /// Writes back all complete pieces of the tracked files, and waits for the disk. Returns false if no file is still
+    /// growing.
     pub(super) fn catch_up(&self) -> bool {
         let mut files = lock(&self.0);
         while files.iter_mut().fold(false, |any, file| file.write_piece() | any) {}
@@ -61,21 +63,22 @@ impl Growing {
     }
 }
 
-/// Linux reports an error to each open file, so fjall's fsync still gets one that is ignored here.
+/// Writes a range of `file` back to disk. Errors are ignored: Linux reports them to each open file, so fjall's fsync
+/// still fails.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
 fn write_range(file: &File, offset: u64, bytes: u64) {
     use std::os::fd::AsRawFd as _;
     let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: it takes numbers, and the descriptor is open.
+    // SAFETY: the call takes no pointers, and the descriptor is open.
     let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.cast_signed(), flags) };
 }
 
-/// Other systems have no such call.
+/// Does nothing, because only Linux has `sync_file_range`.
 #[cfg(not(target_os = "linux"))]
 const fn write_range(_: &File, _: u64, _: u64) {}
 
-/// A compaction filter that keeps every entry, and waits for the disk after each piece.
+/// A compaction filter that keeps every entry. It paces the compaction by waiting for write-back after each piece.
 #[derive(Clone)]
 pub(super) struct Pace {
     files: Arc<WriteBack>,
@@ -118,7 +121,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (path, files) = (directory.path().join("7"), WriteBack::default());
         let mut growing = Growing { path: path.clone(), file: None, written_back: 0, grew: Instant::now() };
-        assert!(!growing.write_piece(), "it does not exist yet");
+        assert!(!growing.write_piece(), "the file does not exist yet");
         std::fs::write(&path, vec![1; 2 * PIECE_BYTES as usize + 1]).unwrap();
         assert_eq!([(); 3].map(|()| growing.write_piece()), [true, true, false]);
         files.follow(path);

@@ -1,13 +1,12 @@
-//! The thread of a shadow: fills it, applies what the store has applied, and compares.
+//! The shadow's thread: backfills the shadow engine, applies the queued batches, and compares it with the primary.
 //!
-//! It is filled page by page from what the store holds *now*, between the batches, and never from a view that would
-//! keep the store's old versions alive for hours. A page may thus hold what batches have done that still wait in the
-//! queue. That is no harm: changes are absolute, so what is applied once more comes to the same, and when the queue
-//! has been applied up to where it was behind the last page, both hold the same.
+//! The backfill copies pages of the primary's current data between batches. It holds no long snapshot, which would keep
+//! old versions on disk for hours. So a page may already include batches that are still queued. That is harmless,
+//! because changes are idempotent. The engines are equal once the shadow has applied all batches that were queued
+//! before the last page.
 //!
-//! They are compared at a point where both have applied the same batches: a view of the store is taken together with
-//! the number of batches handed over, while the line of writers stands still for that moment, and the shadow's when
-//! it has applied as many. So no difference is ever a lag.
+//! A comparison takes a snapshot of the primary and the number of queued batches together, under the write lock. The
+//! shadow applies exactly that many batches before its own snapshot. So replication lag never shows as a difference.
 
 use super::{Next, Second, Shared, leave_mark};
 use crate::compare::{self, Place, Side, page};
@@ -28,14 +27,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// What is copied at once when a shadow is filled, and compared at once, bytes.
+/// Size of one page of the backfill or of a comparison, bytes.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Follows `store` until that is closed, or something goes wrong.
+/// Runs the shadow until `store` is closed or the shadow fails.
 pub(super) fn run(second: &Second, store: &dyn Engine, line: &Mutex<Line>, shared: &Shared) {
     let room = Room::new(second.directory.clone(), second.reserve_bytes);
     let follow = || Follower::open(second, (store, line), shared, &room)?.follow();
-    // An engine on trial may do anything.
+    // The engine on trial may panic, which must not affect the primary store.
     let followed = catch_unwind(AssertUnwindSafe(follow)).unwrap_or_else(|panic| Err(panicked(&*panic)));
     if let Err(reason) = followed {
         shared.end(ShadowState::Failed, &reason);
@@ -44,7 +43,7 @@ pub(super) fn run(second: &Second, store: &dyn Engine, line: &Mutex<Line>, share
     (queue.bytes, queue.batches) = Default::default();
     drop(queue);
     let has_ended = lock(&shared.stats).state.has_ended();
-    // What it took is needed by others now. Otherwise its files stay, for whoever wants to know what has happened.
+    // If the disk is short of space, free it for the primary store. Otherwise keep the shadow's files for debugging.
     if has_ended && room.is_short() {
         let live = Home { directory: &second.directory }.live();
         drop(
@@ -59,7 +58,7 @@ fn panicked(panic: &(dyn Any + Send)) -> String {
     format!("it panicked: {}", why.unwrap_or("no reason given"))
 }
 
-/// Errors of a store speak to those who rely on it; nobody relies on a shadow.
+/// Formats an error of the shadow. The usual message would advise actions that only apply to the primary store.
 fn plain(e: StoreError) -> String {
     match e {
         StoreError::Full(why) => format!("the disk is full: {why}"),
@@ -88,11 +87,11 @@ struct Follower<'a> {
     room: &'a Room,
     engine: Box<dyn Engine>,
     floor: Floor,
-    /// How far it is filled; none when it is.
+    /// Position of the backfill, or `None` if it is complete.
     filling: Option<Place>,
-    /// How far it was compared.
+    /// Position of the next comparison.
     place: Place,
-    /// When the next page is filled or compared.
+    /// When the next page is backfilled or compared.
     due: Instant,
     applied: u64,
 }
@@ -162,7 +161,7 @@ impl<'a> Follower<'a> {
         Ok(began.elapsed())
     }
 
-    /// Copies a page of the store, and returns how long to wait before the next one.
+    /// Copies one page from the primary store to the shadow. Returns the pause before the next page.
     fn fill(&mut self, mut place: Place) -> Result<Duration, String> {
         let Some(table) = place.table() else {
             self.shared.reached(ShadowState::Following);
@@ -206,19 +205,20 @@ impl<'a> Follower<'a> {
         Ok(self.second.options.compare_every)
     }
 
-    /// The store is closed; says for the next start that this holds the same, if so it is.
+    /// Syncs the shadow and writes the mark, if the primary store closed cleanly and the backfill is complete.
     fn close(self, beacon: Option<u64>) -> Result<(), String> {
         let (Some(beacon), None) = (beacon, &self.filling) else { return Ok(()) };
         self.engine.sync().map_err(plain)?;
         self.floor.raise(beacon);
         drop(self.engine);
-        // The mark speaks for all files, so they are on the disk before it.
+        // The mark vouches for all files of the shadow, so they must be durable first.
         let live = Home { directory: &self.second.directory }.live();
         files::sync_tree(&live).and_then(|()| leave_mark(&self.second.directory, beacon)).map_err(|e| e.to_string())
     }
 }
 
-/// An empty store in the place of what was there.
+/// Replaces any existing shadow store with an empty one. Fails if the disk has no space for a copy of the primary
+/// store.
 fn make_anew(
     home: &Home<'_>,
     asked: Asked<'_>,
