@@ -1,4 +1,4 @@
-//! What each engine of the binary costs alone: the floor under every quorum operation.
+//! Benchmarks each native engine in isolation. The results are a lower bound for the cost of any quorum operation.
 //!
 //! `cargo bench -p mks-store --features rocksdb`
 
@@ -15,7 +15,7 @@ const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 1024;
 const BATCH: u64 = 100;
 
-/// Spreads counters over the keys without a pattern that an engine could like.
+/// Hashes a counter, so that the engine can't benefit from a sequential access pattern.
 fn mix(n: u64) -> u64 {
     (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20
 }
@@ -24,7 +24,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("{:016}", n % KEYS).into_bytes()
 }
 
-/// Not compressible, as values that clients compressed.
+/// An incompressible value, like one that a client has already compressed.
 fn value(n: u64) -> Vec<u8> {
     (0..VALUE_BYTES as u64 / 8).flat_map(|part| mix(n * 131 + part).wrapping_mul(n | 1).to_le_bytes()).collect()
 }
@@ -38,7 +38,7 @@ fn filled(store: &Arc<dyn Store>) {
         let batch: Batch = (from..from + BATCH)
             .map(|n| Change::Put { table: Table::Records, key: key(n).into(), value: value(n).into() })
             .collect();
-        store.apply(batch, Durability::Os).expect("the disk has room for 100 MB");
+        store.apply(batch, Durability::Os).expect("the disk has 100 MB free");
     }
 }
 
@@ -101,7 +101,7 @@ fn engines(c: &mut Criterion) {
     }
 }
 
-/// What a second engine that gets the same batches costs a put: the same puts without it and with it.
+/// Measures the overhead of a shadow engine by running the same puts with and without one.
 fn shadows(c: &mut Criterion) {
     let durable = || BUILT.iter().copied().filter(|engine| *engine != Engine::Memory);
     for (engine, second) in durable().flat_map(|engine| durable().map(move |second| (engine, second))) {
@@ -109,7 +109,7 @@ fn shadows(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         for (name, second) in [("alone", None), ("with", Some(second))] {
             let directory = tempfile::tempdir().expect("a temporary directory");
-            // A load without pauses is more than any second engine can take: it may wait for as long as it needs.
+            // No shadow keeps up with back-to-back writes, so its queue is unbounded here.
             let shadow = second.map(|engine| ShadowOptions {
                 engine: Options { engine, ..Options::default() },
                 queue_bytes_max: u64::MAX,
@@ -124,7 +124,8 @@ fn shadows(c: &mut Criterion) {
                 n += 1;
                 n
             };
-            // Back to back the two share cores and a disk; with pauses only what the writer itself does more is left.
+            // Back to back, the two engines compete for cores and the disk. With pauses, only the writer's own overhead
+            // remains.
             for (load, pause) in [("put", Duration::ZERO), ("put with pauses", Duration::from_micros(200))] {
                 group.bench_function(BenchmarkId::new(load, name), |b| {
                     b.iter_batched(

@@ -1,5 +1,5 @@
-//! What it costs a put that sums over the records are kept: the same writes with and without them, in turns, on the
-//! durable engines of the binary.
+//! Measures what maintaining the anti-entropy digests adds to a put. Each persistent engine runs the same writes with
+//! and without digests, in alternating rounds.
 //!
 //! `cargo bench -p mks-store --bench sums`
 
@@ -28,14 +28,14 @@ const KEYSPACE: KeyspaceId = KeyspaceId(1);
 const PARTITION_BITS: u8 = 8;
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 1024;
-/// Writes of one commit: what a writer finds waiting while 64 clients are busy.
+/// Writes per group commit. This is the typical number with 64 busy clients.
 const GROUP: u64 = 32;
 const ROUNDS: usize = 12;
 const GROUPS_PER_ROUND: u64 = 600;
-/// Ticks of the times in /proc/self/stat.
+/// Unit of the CPU times in `/proc/self/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Nothing is kept.
+/// The baseline, which maintains no digests.
 struct Nothing;
 
 impl Digests for Nothing {
@@ -74,7 +74,7 @@ impl Digests for Nothing {
     }
 }
 
-/// What a node keeps.
+/// Maintains digests as a node does.
 struct Kept(Mutex<DigestTable>);
 
 impl HoldsDigests for Kept {
@@ -83,7 +83,7 @@ impl HoldsDigests for Kept {
     }
 }
 
-/// As large as a node's.
+/// A cache of record metadata, with the same size as a node's.
 struct Remembered(Mutex<OutlineTable>);
 
 impl Remembered {
@@ -114,7 +114,7 @@ impl Outlines for Remembered {
     }
 }
 
-/// The last row wins: writes come in the order of their stamps.
+/// A resolver that keeps the last row. That equals last write wins, because the writes arrive in timestamp order.
 struct Last;
 
 impl Resolve for Last {
@@ -145,7 +145,7 @@ impl DataTypes for Last {
     }
 }
 
-/// Spreads counters over the keys without a pattern that an engine could like.
+/// Hashes a counter, so that the engine can't benefit from a sequential access pattern.
 fn mix(n: u64) -> u64 {
     (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20
 }
@@ -181,7 +181,7 @@ fn write(n: u64) -> WriteJob {
     }
 }
 
-/// One of the two that are compared.
+/// A store with or without digests, and its measurements.
 struct Side {
     store: Arc<dyn Store>,
     digests: Box<dyn Digests>,
@@ -217,7 +217,7 @@ impl Side {
             let (outcomes, _) = absorb(ports, group);
             assert!(
                 outcomes.iter().all(|outcome| *outcome == WriteOutcome::Held),
-                "each write is above the one before"
+                "each write supersedes the previous one"
             );
         }
         self.rounds.push((wall.elapsed().as_secs_f64(), cpu_seconds() - cpu));
@@ -234,7 +234,7 @@ impl Side {
 }
 
 fn cpu_seconds() -> f64 {
-    let stat = fs::read_to_string("/proc/self/stat").expect("Linux tells what a process used");
+    let stat = fs::read_to_string("/proc/self/stat").expect("Linux provides /proc/self/stat");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
     (ticks(11) + ticks(12)) / TICKS_PER_SECOND
@@ -244,7 +244,7 @@ fn main() {
     for &engine in BUILT.iter().filter(|engine| **engine != Engine::Memory) {
         let mut sides = [Side::new(engine, false), Side::new(engine, true)];
         for round in 0..ROUNDS {
-            // Whoever comes first in one round comes second in the next one.
+            // Alternate the order, so that neither variant always runs first.
             sides.reverse();
             for side in &mut sides {
                 side.round(1 + round as u64 * GROUPS_PER_ROUND * GROUP);
@@ -255,8 +255,8 @@ fn main() {
         }
         let [(bare_wall, bare_cpu), (wall, cpu)] = sides.each_ref().map(Side::per_put);
         println!(
-            "{engine}: {bare_wall:.2} us per put ({bare_cpu:.2} us CPU) without sums, {wall:.2} us ({cpu:.2} us CPU) with: \
-             {:+.1} % time, {:+.1} % CPU",
+            "{engine}: {bare_wall:.2} us per put ({bare_cpu:.2} us CPU) without digests, \
+             {wall:.2} us ({cpu:.2} us CPU) with: {:+.1} % time, {:+.1} % CPU",
             (wall / bare_wall - 1.0) * 100.0,
             (cpu / bare_cpu - 1.0) * 100.0,
         );

@@ -1,5 +1,5 @@
-//! A store behind adapters: it behaves as any other, shows nothing of users to the engine, and loses nothing when an
-//! adapter fails or the chain becomes another one. What the adapters do here is no more than a test needs.
+//! Tests a store with adapters, using a minimal mock adapter. The store must pass the conformance suite and send all
+//! user data through the adapters. It must lose nothing when an adapter fails or the chain changes.
 
 use crate::damage::copy;
 use crate::{durable, small};
@@ -17,7 +17,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// Masks each value with a byte, behind the mask and before a sum of its name: it notices what is not its own.
+/// A mock adapter that XORs each value with `mask`. It prepends the mask and appends a checksum of the row's name and
+/// value, to detect foreign and corrupt values.
 #[derive(Default)]
 struct Mask {
     form: String,
@@ -28,7 +29,7 @@ struct Mask {
     largest: Mutex<(usize, usize)>,
 }
 
-/// What a [`Mask`] does wrong.
+/// Faults that a test can inject into a [`Mask`]: every call fails, or unpacked values get an extra byte.
 const FAILS: u8 = 1;
 const LENGTHENS: u8 = 2;
 
@@ -42,7 +43,7 @@ impl Mask {
         let mut largest = self.largest.lock().unwrap();
         *largest = (largest.0.max(rows.len()), largest.1.max(rows.values.len()));
         if self.fault.load(Relaxed) == FAILS {
-            return Err(AdaptError { adapter: "mask".into(), reason: "told to".into() });
+            return Err(AdaptError { adapter: "mask".into(), reason: "injected".into() });
         }
         let mut names = Vec::new();
         let mut start = 0;
@@ -124,7 +125,7 @@ fn pairs(read: &dyn Read, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 #[test]
-fn every_engine_behaves_behind_adapters() {
+fn every_engine_passes_the_conformance_suite_with_adapters() {
     for &engine in BUILT {
         let directories = RefCell::new(Vec::new());
         conformance::behaves(&|| {
@@ -146,7 +147,7 @@ fn every_durable_engine_survives_reopening_behind_adapters() {
 }
 
 #[test]
-fn what_users_wrote_passes_through_the_adapters_and_nothing_else_does() {
+fn only_user_data_passes_through_the_adapters() {
     let mask = Mask::new(0x55);
     let store = opened(Engine::Memory, Path::new("nowhere"), &behind(&[&mask]));
     for (table, key, passes) in [
@@ -162,7 +163,7 @@ fn what_users_wrote_passes_through_the_adapters_and_nothing_else_does() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // A damaged record that is kept for people lies between the sums.
+    // Quarantined records are stored in the digests table, but are user data.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };
@@ -172,7 +173,7 @@ fn what_users_wrote_passes_through_the_adapters_and_nothing_else_does() {
 }
 
 #[test]
-fn a_group_is_one_call_and_a_page_is_one() {
+fn a_batch_takes_one_adapter_call_and_so_does_each_page_of_a_scan() {
     let mask = Mask::new(1);
     let store = opened(Engine::Memory, Path::new("nowhere"), &behind(&[&mask]));
     let key = |n: u32| Bytes::from(n.to_be_bytes().to_vec());
@@ -180,12 +181,12 @@ fn a_group_is_one_call_and_a_page_is_one() {
     store.apply(batch.collect(), Durability::Os).unwrap();
     assert_eq!((mask.calls.load(Relaxed), mask.largest.lock().unwrap().0), (1, 400));
     assert_eq!(pairs(&*store, Table::Records).len(), 400);
-    // 16, 32, 64, 128 and the 160 that are left.
+    // One call for the write, and five for pages of 16, 32, 64, 128 and 160 rows.
     assert_eq!(mask.calls.load(Relaxed), 6);
 }
 
 #[test]
-fn long_values_come_in_parts_and_no_call_is_large() {
+fn long_values_are_split_so_that_no_adapter_call_is_large() {
     const MEBIBYTE: usize = 1 << 20;
     for &engine in BUILT {
         let directory = tempfile::tempdir().unwrap();
@@ -206,7 +207,7 @@ fn long_values_come_in_parts_and_no_call_is_large() {
 }
 
 #[test]
-fn a_failing_adapter_refuses_and_leaves_everything_as_it_was() {
+fn a_failing_adapter_rejects_the_batch_and_changes_nothing() {
     for &engine in BUILT {
         let directory = tempfile::tempdir().unwrap();
         let (first, second) = (Mask::new(1), Mask::new(2));
@@ -216,7 +217,7 @@ fn a_failing_adapter_refuses_and_leaves_everything_as_it_was() {
             broken.fault.store(FAILS, Relaxed);
             let batch = vec![put(Table::Meta, "m", "half"), put(Table::Records, "a", "after")];
             let refused = store.apply(batch, Durability::Sync).unwrap_err();
-            assert!(matches!(&refused, StoreError::Io(why) if why.contains("mask failed: told to")), "{refused}");
+            assert!(matches!(&refused, StoreError::Io(why) if why.contains("mask failed: injected")), "{refused}");
             assert!(matches!(store.get(Table::Records, b"a"), Err(StoreError::Io(_))));
             let scanned = store.scan(Table::Records, &[], None, &mut |_, _| ControlFlow::Continue(()));
             assert!(matches!(scanned, Err(StoreError::Io(_))));
@@ -229,7 +230,7 @@ fn a_failing_adapter_refuses_and_leaves_everything_as_it_was() {
 }
 
 #[test]
-fn a_value_that_is_damaged_is_no_record_and_spoils_no_other() {
+fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
         let mask = Mask::new(1);
@@ -238,7 +239,7 @@ fn a_value_that_is_damaged_is_no_record_and_spoils_no_other() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Behind the adapters' back, what another key holds takes the place of a value, and rubbish that of another.
+        // Bypass the adapters: overwrite `b` with the stored value of `c`, and `a` with garbage.
         disguised(directory.path(), |store| {
             let c = store.get(Table::Records, b"c").unwrap().unwrap();
             let batch = vec![put(Table::Records, "b", c), put(Table::Records, "a", "\u{1}")];
@@ -249,13 +250,13 @@ fn a_value_that_is_damaged_is_no_record_and_spoils_no_other() {
         assert_eq!((found[0].1[0], found[1].1[0], &found[2].1[..]), (UNREADABLE, UNREADABLE, &b"c"[..]));
         assert_eq!(store.get(Table::Records, b"b").unwrap().unwrap()[0], UNREADABLE);
         assert_eq!(&store.get(Table::Records, b"a").unwrap().unwrap()[..], [UNREADABLE, 1], "its bytes are kept");
-        // A value that comes out longer than it went in is none either.
+        // A value that unpacks to the wrong length is unreadable too.
         mask.fault.store(LENGTHENS, Relaxed);
         assert_eq!(store.get(Table::Records, b"c").unwrap().unwrap()[0], UNREADABLE);
     }
 }
 
-/// Lets somebody at a store as if there were no adapters in front of it.
+/// Runs `work` on the raw store, by temporarily removing the adapters from its marker file.
 fn disguised(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
@@ -269,7 +270,7 @@ fn disguised(directory: &Path, work: impl FnOnce(&dyn Store)) {
 }
 
 #[test]
-fn a_value_of_another_key_of_the_adapter_is_damage_and_ends_no_scan() {
+fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
         let adapters = behind(&[&Mask::new(1)]);
@@ -277,7 +278,7 @@ fn a_value_of_another_key_of_the_adapter_is_damage_and_ends_no_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // A bit turned where the key is named: behind the kind and the length.
+        // Flip a bit in the mask byte, which acts as the adapter's key id. It follows the format byte and the length.
         let mut turned = Vec::new();
         disguised(directory.path(), |store| {
             turned = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
@@ -296,7 +297,7 @@ fn a_value_of_another_key_of_the_adapter_is_damage_and_ends_no_scan() {
 }
 
 #[test]
-fn another_chain_gets_a_copy_and_the_way_back_is_the_same() {
+fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
         let store = open(&small(engine, directory.path())).unwrap();
@@ -315,7 +316,7 @@ fn another_chain_gets_a_copy_and_the_way_back_is_the_same() {
             let forms: Box<[String]> = chain.iter().map(|mask| mask.form.clone()).collect();
             assert_eq!(told.expect("a copy").to, Stack { engine, forms: forms.clone() });
             assert_eq!(stack_of(directory.path()).unwrap(), Some(Stack { engine, forms }));
-            // Opened again, nothing is copied.
+            // Reopening with the same chain copies nothing.
             let mut copied = false;
             let again = open_watched(&options, &adapters, &mut |_| {
                 copied = true;
@@ -326,9 +327,10 @@ fn another_chain_gets_a_copy_and_the_way_back_is_the_same() {
     }
 }
 
-/// A copy has taken the place of the store and has not opened yet, and then the config names a third chain.
+/// The node crashes after a migration has swapped the directories, but before the new store has opened. The next start
+/// may be configured with any of three chains.
 #[test]
-fn any_of_three_chains_opens_what_a_crash_between_two_copies_left() {
+fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
     for engine in durable() {
         let stores = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let (one, two) = (Mask::new(1), Mask::new(2));
@@ -342,7 +344,8 @@ fn any_of_three_chains_opens_what_a_crash_between_two_copies_left() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // With the third one beside them, it is what a release left that could not put it in its place.
+        // The case with `building` is what a release leaves if it has copied the store again and failed to activate the
+        // copy.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();
@@ -358,7 +361,7 @@ fn any_of_three_chains_opens_what_a_crash_between_two_copies_left() {
 }
 
 #[test]
-fn a_chain_that_can_not_read_what_is_there_is_refused_with_what_to_do() {
+fn a_chain_that_cannot_read_the_store_is_rejected_with_advice() {
     let directory = tempfile::tempdir().unwrap();
     let written = behind(&[&Mask::new(1), &Mask::new(2)]);
     let store = opened(Engine::Fjall, directory.path(), &written);

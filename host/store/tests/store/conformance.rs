@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 #[test]
-fn every_engine_behaves() {
+fn every_engine_passes_the_conformance_suite() {
     for engine in durable().chain([Engine::Memory]) {
         let directories = RefCell::new(Vec::new());
         let empty = || -> Arc<dyn Store> {

@@ -5,13 +5,13 @@ use mks_store::{Engine, open};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// RocksDB without optimisation takes its time to start.
+/// Number of rounds for `engine`. RocksDB gets a third, because it starts slowly in a debug build.
 fn rounds(engine: Engine, of_fjall: u32) -> u32 {
     if engine == Engine::Fjall { of_fjall } else { of_fjall / 3 }
 }
 
 #[test]
-fn what_was_acknowledged_survives_kill_9() {
+fn acknowledged_writes_survive_kill_9() {
     for engine in durable() {
         for durability in [Durability::Sync, Durability::Os] {
             let directory = tempfile::tempdir().unwrap();
@@ -28,14 +28,15 @@ fn what_was_acknowledged_survives_kill_9() {
 }
 
 #[test]
-fn a_kill_at_birth_leaves_a_directory_that_opens() {
+fn a_kill_during_creation_leaves_a_directory_that_opens() {
     for engine in durable() {
         let mut unborn = 0;
         for round in 0..rounds(engine, 30) {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("store");
             let mut writer = Writer::start(engine, &path, Durability::Sync);
-            // From before the first file to after the first batches, counted from the first sign of life.
+            // Wait for the first directory. The delay after it sweeps the kill from before the first file to after the
+            // first batches.
             while !path.join("building").exists() && !path.join("live").exists() {
                 assert!(writer.runs(), "{engine}: the writer ended before its first file, in round {round}");
                 sleep(Duration::from_micros(100));
@@ -46,6 +47,6 @@ fn a_kill_at_birth_leaves_a_directory_that_opens() {
             let store = open(&small(engine, &path)).unwrap();
             Model::default().check(&*store, acked);
         }
-        println!("{engine}: {unborn} of {} kills came before the store was born", rounds(engine, 30));
+        println!("{engine}: {unborn} of {} kills came before the store was created", rounds(engine, 30));
     }
 }

@@ -1,4 +1,4 @@
-//! Every file of a closed store, damaged in every way: never a panic, never other data than was written.
+//! Corrupts each file of a closed store in several ways. The store must never panic or return wrong data.
 
 use crate::{durable, history, small};
 use mks_logic::port::{Durability, StoreError};
@@ -38,7 +38,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 
 fn damages(path: &Path) -> Vec<(String, Option<Vec<u8>>)> {
     let whole = fs::read(path).unwrap();
-    // A journal is laid out in advance: what is damaged has to lie before its zeros.
+    // Journals are preallocated with zeros, so corrupt only the bytes before the trailing zeros.
     let used = whole.len() - whole.iter().rev().take_while(|&&byte| byte == 0).count();
     let mut damages = vec![("gone".to_owned(), None), ("emptied".to_owned(), Some(Vec::new()))];
     if used > 1 {
@@ -54,22 +54,22 @@ fn damages(path: &Path) -> Vec<(String, Option<Vec<u8>>)> {
     damages
 }
 
-/// What the damaged store answers: the contents, or why not.
+/// Opens the corrupted store and reads all of it. Asserts that any error is of a kind that corruption may cause.
 fn look(engine: Engine, directory: &Path) -> Result<Contents, String> {
     let store = open(&small(engine, directory)).map_err(|e| {
         let other_engine = matches!(e, OpenError::WrongEngine { .. } | OpenError::NoComponent { .. });
         let typed = other_engine || matches!(e, OpenError::Corrupt { .. } | OpenError::FutureFormat { .. });
-        assert!(typed, "damage is called damage, not: {e:?}");
+        assert!(typed, "corruption was reported as another error: {e:?}");
         e.to_string()
     })?;
     conformance::read_all(&*store).map_err(|e| {
-        assert!(matches!(e, StoreError::Corrupt(_)), "damage is called damage, not: {e:?}");
+        assert!(matches!(e, StoreError::Corrupt(_)), "corruption was reported as another error: {e:?}");
         e.to_string()
     })
 }
 
 #[test]
-fn a_damaged_file_is_a_typed_error_or_harmless() {
+fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
     for engine in durable() {
         let origin = tempfile::tempdir().unwrap();
         let store = open(&small(engine, origin.path())).unwrap();
@@ -90,7 +90,7 @@ fn a_damaged_file_is_a_typed_error_or_harmless() {
                 }
                 match look(engine, victim.path()) {
                     Ok(found) if found == whole => harmless += 1,
-                    Ok(_) => panic!("{engine}: {} {what}: other data, and nobody noticed", name.display()),
+                    Ok(_) => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
                     Err(_) => noticed += 1,
                 }
             }

@@ -1,4 +1,4 @@
-//! A disk that runs full, as a small tmpfs.
+//! Tests the behaviour on a full disk, using a small tmpfs.
 
 use crate::{durable, history, small};
 use mks_logic::port::{Change, Durability, StoreError, Table};
@@ -15,7 +15,7 @@ const RESERVE_BYTES: u64 = 32 << 20;
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
 
-/// A file system of its own that goes away with the test.
+/// A small tmpfs that is unmounted on drop.
 pub(crate) struct SmallDisk {
     _directory: tempfile::TempDir,
     pub(crate) path: PathBuf,
@@ -41,20 +41,20 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Bytes that are free.
+/// Free space of the file system at `disk`, bytes.
 fn free(disk: &Path) -> u64 {
     let output = Command::new("df").args(["--block-size=1", "--output=avail"]).arg(disk).output().unwrap();
     String::from_utf8(output.stdout).unwrap().lines().last().unwrap().trim().parse().unwrap()
 }
 
-/// Takes all but `leave` bytes.
+/// Creates a ballast file that fills the disk except for `leave` bytes.
 fn ballast(disk: &Path, leave: u64) -> PathBuf {
     let path = disk.join("ballast");
     fs::write(&path, vec![1; (DISK_BYTES - leave) as usize]).unwrap();
     path
 }
 
-/// As much more as there is room for, 1 MiB at most.
+/// Appends 1 MiB to the ballast file, or less if the disk becomes full.
 fn grow(ballast: &Path) {
     let mut file = fs::OpenOptions::new().append(true).open(ballast).unwrap();
     for _ in 0..256 {
@@ -65,7 +65,7 @@ fn grow(ballast: &Path) {
 }
 
 #[test]
-fn a_full_disk_is_said_before_the_engine_meets_it_and_passes() {
+fn a_full_disk_is_reported_early_and_writes_resume_when_space_is_freed() {
     for engine in durable() {
         let Some(disk) = SmallDisk::mount() else { return };
         let options = Options { reserve_bytes: RESERVE_BYTES, ..small(engine, &disk.path.join("store")) };
@@ -77,7 +77,7 @@ fn a_full_disk_is_said_before_the_engine_meets_it_and_passes() {
             n += 1;
             assert!(n < 100_000, "{engine}: the disk never runs full");
             if n % 1_000 == 0 {
-                // An engine that tidies up well needs somebody else who fills the disk.
+                // An engine that compacts well would never fill the disk by itself.
                 grow(&ballast);
             }
             if let Err(e) = store.apply(history::batch(n), Durability::Os) {
@@ -88,16 +88,16 @@ fn a_full_disk_is_said_before_the_engine_meets_it_and_passes() {
         assert!(full.to_string().contains("bytes are free"), "{full}");
         model.check(&*store, n - 1);
         assert_eq!(history::last(&*store), n - 1, "{engine}: nothing of the refused batch is there");
-        // As a partition that moved away is dropped, with a note of it.
+        // Simulate dropping a moved partition: a range delete, and a marker in the digests table.
         let moved_away = vec![
             Change::DeleteRange { table: Table::Records, start: "none".into(), end: "none!".into() },
             Change::Put { table: Table::Digests, key: "gone".into(), value: "none".into() },
         ];
-        store.apply(moved_away, Durability::Sync).expect("deletes go on for a while, so that space can be made");
+        store.apply(moved_away, Durability::Sync).expect("deletes may use the reserve to free space");
         let note = vec![Change::Delete { table: Table::Digests, key: "gone".into() }];
-        store.apply(note, Durability::Sync).expect("a delete of one key as well");
+        store.apply(note, Durability::Sync).expect("a single delete may use the reserve too");
         fs::remove_file(ballast).unwrap();
-        store.apply(history::batch(n), Durability::Sync).expect("with space again, writes go on");
+        store.apply(history::batch(n), Durability::Sync).expect("writes resume when space is free");
         model.check(&*store, n);
         drop(store);
         model.check(&*open(&options).unwrap(), n);
@@ -105,7 +105,7 @@ fn a_full_disk_is_said_before_the_engine_meets_it_and_passes() {
 }
 
 #[test]
-fn a_disk_that_another_program_fills_takes_no_records_and_is_read_on() {
+fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
     for engine in durable() {
         let Some(disk) = SmallDisk::mount() else { return };
         let options = Options { reserve_bytes: RESERVE_BYTES, ..small(engine, &disk.path.join("store")) };
@@ -128,58 +128,58 @@ fn a_disk_that_another_program_fills_takes_no_records_and_is_read_on() {
         };
         assert!(matches!(refused, StoreError::Full(_)), "{engine}: {refused:?}");
         model.check(&*store, n);
-        // Once more what is there already.
+        // Rewrite an existing log entry, so that the contents still match the model.
         let entry =
             history::batch(n).into_iter().find(|change| matches!(change, Change::Put { table: Table::Log, .. }));
         let note = || entry.iter().cloned().collect();
-        store.apply(note(), Durability::Sync).expect("the epoch log goes on");
+        store.apply(note(), Durability::Sync).expect("the epoch log is still writable");
         drop(store);
         store = open(&options).expect("a node starts on a full disk");
-        store.apply(note(), Durability::Sync).expect("the epoch log goes on");
+        store.apply(note(), Durability::Sync).expect("the epoch log is still writable");
         model.check(&*store, n);
         let begun = Instant::now();
         let full = loop {
-            // An engine gives space back while it tidies up.
+            // Keep filling the disk, because compactions free space.
             while free(&disk.path) > 0 {
                 grow(&ballast);
             }
             match store.apply(note(), Durability::Sync) {
-                Ok(()) => assert!(begun.elapsed() < PATIENCE, "{engine}: a note is taken without any space"),
+                Ok(()) => assert!(begun.elapsed() < PATIENCE, "{engine}: log writes succeed on a full disk"),
                 Err(full) => break full,
             }
         };
         assert!(matches!(full, StoreError::Full(_)), "{engine}: {full:?}");
         model.check(&*store, n);
         fs::remove_file(ballast).unwrap();
-        // An engine that met the end of the disk takes writes after a new start only.
+        // An engine that has run out of space accepts writes only after a restart.
         drop(store);
         store = open(&options).unwrap();
-        store.apply(history::batch(n + 1), Durability::Sync).expect("with space again, writes go on");
+        store.apply(history::batch(n + 1), Durability::Sync).expect("writes resume when space is free");
         model.check(&*store, n + 1);
     }
 }
 
 #[test]
-fn fjall_keeps_room_for_its_compactions_however_little_is_asked_for() {
+fn fjall_reserves_space_for_compactions_even_if_the_reserve_is_tiny() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {
         let Some(disk) = SmallDisk::mount() else { return };
-        // Tables of 2 MiB, so 48 MiB are kept.
+        // Table files have 2 MiB, so the reserve is 48 MiB.
         let options = Options { memtable_bytes: 1 << 20, reserve_bytes: 1, ..small(engine, &disk.path.join("store")) };
         let store = open(&options).unwrap();
-        store.apply(history::batch(1), Durability::Sync).expect("there is room");
+        store.apply(history::batch(1), Durability::Sync).expect("the disk has free space");
         drop(store);
         let ballast = ballast(&disk.path, 40 << 20);
-        // Its tables stay as large as they were made.
+        // The reserve depends on the memtable size at creation, so a smaller setting does not lower it.
         let store = open(&Options { memtable_bytes: 128 << 10, ..options }).unwrap();
         let refused = store.apply(history::batch(2), Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");
         fs::remove_file(ballast).unwrap();
-        store.apply(history::batch(2), Durability::Sync).expect("with space again, writes go on");
+        store.apply(history::batch(2), Durability::Sync).expect("writes resume when space is free");
     }
 }
 
 #[test]
-fn a_disk_that_runs_dry_all_the_same_ends_in_a_typed_error_and_loses_no_ack() {
+fn running_out_of_space_is_a_typed_error_and_loses_no_acknowledged_write() {
     for engine in durable() {
         let Some(disk) = SmallDisk::mount() else { return };
         let options = small(engine, &disk.path.join("store"));
@@ -188,7 +188,7 @@ fn a_disk_that_runs_dry_all_the_same_ends_in_a_typed_error_and_loses_no_ack() {
         let mut n = 0;
         let error = loop {
             n += 1;
-            assert!(n < 100_000, "{engine}: the disk never runs dry");
+            assert!(n < 100_000, "{engine}: the disk never becomes full");
             if n % 1_000 == 0 {
                 grow(&ballast);
             }

@@ -1,5 +1,5 @@
-//! A history that two processes agree on: batch `n` is the same wherever it is computed, so that whoever finds a store
-//! can tell whether it holds exactly the first `m` batches for some `m`.
+//! A deterministic sequence of batches for crash tests. Every process computes the same batch `n`, so a test can check
+//! that a store holds exactly a prefix of the sequence.
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Durability, Store, Table};
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// Keys that the history writes over and over.
+/// Number of distinct keys that the batches overwrite repeatedly.
 const KEYS: u64 = 300;
 
 const LAST: &[u8] = b"last";
@@ -25,7 +25,8 @@ fn key(n: u64) -> Bytes {
     format!("key-{:04}", n % KEYS).into()
 }
 
-/// Batch `n`, counted from 1: some puts, large ones among them, deletes, sometimes a range, and its own number.
+/// Returns batch `n`, counted from 1. It has small and large puts, a delete, sometimes range deletes, and a record of
+/// `n`.
 pub(crate) fn batch(n: u64) -> Batch {
     let table = Table::Records;
     let mut batch = Vec::new();
@@ -58,7 +59,7 @@ pub(crate) fn last(store: &dyn Store) -> u64 {
     value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap()))
 }
 
-/// The map after a number of batches. Only goes forward.
+/// The expected contents of a store after a prefix of the batches. The prefix can only grow.
 #[derive(Default)]
 pub(crate) struct Model {
     batches: u64,
@@ -69,7 +70,7 @@ impl Model {
     /// Asserts that `store` holds the first `m` batches and nothing else, where `m` is at least `acked`.
     pub(crate) fn check(&mut self, store: &dyn Store, acked: u64) {
         let last = last(store);
-        assert!(last >= acked, "batch {acked} was acknowledged, the store ends at {last}");
+        assert!(last >= acked, "batch {acked} was acknowledged, the store ends with batch {last}");
         while self.batches < last {
             self.batches += 1;
             conformance::play(&mut self.contents, &batch(self.batches));
@@ -84,7 +85,7 @@ impl Model {
     }
 }
 
-/// A process that goes on with the history in a directory and says which batches were acknowledged.
+/// A child process that writes the next batches to a store, and prints the number of each acknowledged batch.
 pub(crate) struct Writer {
     child: Child,
     acks: Receiver<u64>,
@@ -96,7 +97,7 @@ impl Writer {
         Self::start_shadowed(engine, None, directory, durability)
     }
 
-    /// The same with a second engine that gets the same batches.
+    /// Starts the writer process, optionally with a shadow engine.
     pub(crate) fn start_shadowed(
         engine: Engine,
         shadow: Option<Engine>,
@@ -131,7 +132,7 @@ impl Writer {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Waits until a batch was acknowledged; false when the process ended before.
+    /// Waits for the next acknowledged batch. Returns false if the process exits first, or after 60 s.
     pub(crate) fn wait_for_ack(&mut self) -> bool {
         match self.acks.recv_timeout(Duration::from_secs(60)) {
             Ok(n) => {
@@ -142,9 +143,9 @@ impl Writer {
         }
     }
 
-    /// Kills it with SIGKILL and returns the last acknowledged batch, 0 if none.
+    /// Kills the process with SIGKILL. Returns the number of the last acknowledged batch, or 0 if there is none.
     pub(crate) fn kill(mut self) -> u64 {
-        // An error means that it has ended by itself.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         self.child.wait().unwrap();
         self.acks.iter().fold(self.acked, |acked, n| acked.max(n))

@@ -1,5 +1,5 @@
-//! The promises of a store, kept by each engine of this binary. `host/sandbox/tests/engines` lets those of the sandbox
-//! keep them as well: it has other functions of the same names as below.
+//! Tests the guarantees of a store on each native engine. `host/sandbox/tests/engines` runs most of these modules on
+//! plugin engines, with its own versions of the helper functions in this file.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 mod adapters;
@@ -22,22 +22,22 @@ mod swap;
 use mks_store::{BUILT, Engine, Options};
 use std::path::Path;
 
-/// The engines of this binary that keep something.
+/// The persistent engines of this binary.
 fn durable() -> impl Iterator<Item = Engine> {
     BUILT.iter().copied().filter(|engine| *engine != Engine::Memory)
 }
 
-/// Two different ones of them, in both orders. None in a binary with one engine.
+/// All ordered pairs of different persistent engines. Empty if this binary has only one.
 fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     durable().flat_map(|one| durable().filter(move |other| *other != one).map(move |other| (one, other)))
 }
 
-/// The engine of this name, in a process that was started for it.
+/// Parses the engine name that a test has passed to its child process.
 fn engine(name: &str) -> Option<Engine> {
     name.parse().ok()
 }
 
-/// Small enough that a test's data passes through flushes, compactions and value files.
+/// Options with buffers so small that a test's data passes through flushes, compactions and blob files.
 fn small(engine: Engine, directory: &Path) -> Options {
     Options {
         directory: directory.to_owned(),

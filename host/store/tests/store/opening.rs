@@ -25,7 +25,7 @@ fn a_directory_in_use_is_refused_and_names_the_process() {
 }
 
 #[test]
-fn a_directory_that_is_let_go_of_in_a_moment_is_waited_for() {
+fn open_waits_for_a_lock_that_is_released_soon() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
         let store = open(&small(engine, directory.path())).unwrap();
@@ -33,13 +33,13 @@ fn a_directory_that_is_let_go_of_in_a_moment_is_waited_for() {
             std::thread::sleep(std::time::Duration::from_millis(200));
             drop(store);
         });
-        open(&small(engine, directory.path())).expect("free in a moment");
+        open(&small(engine, directory.path())).expect("the lock is released in time");
         other.join().unwrap();
     }
 }
 
 #[test]
-fn a_later_format_and_a_broken_marker_are_told_apart() {
+fn a_newer_format_and_a_corrupt_marker_give_different_errors() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
         drop(open(&small(engine, directory.path())).unwrap());
@@ -56,7 +56,7 @@ fn a_later_format_and_a_broken_marker_are_told_apart() {
 }
 
 #[test]
-fn an_engine_that_was_not_built_says_how_to_get_it() {
+fn the_error_for_a_missing_engine_names_the_cargo_feature() {
     let directory = tempfile::tempdir().unwrap();
     for engine in [Engine::Fjall, Engine::RocksDb, Engine::Memory] {
         match open(&small(engine, directory.path())) {
@@ -70,7 +70,7 @@ fn an_engine_that_was_not_built_says_how_to_get_it() {
 }
 
 #[test]
-fn engine_names_are_read_back() {
+fn engine_names_round_trip() {
     for engine in [Engine::Fjall, Engine::RocksDb, Engine::Memory] {
         assert_eq!(engine.name().parse(), Ok(engine));
     }

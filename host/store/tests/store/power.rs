@@ -8,27 +8,27 @@ use std::path::PathBuf;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-/// Cuts per engine. RocksDB without optimisation takes its time to open.
+/// Number of power cuts for `engine`. RocksDB gets fewer, because it opens slowly in a debug build.
 fn cuts(engine: Engine) -> u32 {
     if engine == Engine::Fjall { 30 } else { 20 }
 }
 
-/// fjall names the files of its value log and never syncs their directory: it needs what Linux's file systems do beyond
-/// POSIX. RocksDB gets the strictest disk.
+/// The simulated disk for `engine`. fjall creates files without syncing their directory, so it needs the guarantees of
+/// Linux file systems. RocksDB gets only those of POSIX.
 fn disk(engine: Engine, seed: u64) -> PowerDisk {
     if engine == Engine::Fjall { PowerDisk::new(seed).like_linux() } else { PowerDisk::new(seed) }
 }
 
-/// A session whose power was cut may end with an error of its own: what counts is what the disk holds.
+/// Unmounts the disk. An error is only printed, because unmounting may fail after a power cut.
 pub(crate) fn unmount(session: fuser::BackgroundSession) {
     if let Err(error) = session.umount_and_join() {
         println!("unmounting: {error}");
     }
 }
 
-/// One disk that lives through many cuts; every other one is torn.
+/// Cuts the power of the same disk many times. Every second cut is torn.
 #[test]
-fn what_was_synced_survives_power_cuts() {
+fn synced_writes_survive_power_cuts() {
     for engine in durable() {
         let mountpoint = tempfile::tempdir().unwrap();
         let disk = disk(engine, 7);
@@ -38,7 +38,7 @@ fn what_was_synced_survives_power_cuts() {
             let Some(session) = disk.mount(mountpoint.path()) else { return };
             let directory = mountpoint.path().join("store");
             let mut writer = Writer::start(engine, &directory, Durability::Sync);
-            // Every fifth cut hits the opening, or the birth.
+            // Every fifth cut happens while the store is being opened or created.
             if cut % 5 != 0 {
                 assert!(writer.wait_for_ack(), "{engine}: the writer starts before cut {cut}");
             }
@@ -59,9 +59,9 @@ fn what_was_synced_survives_power_cuts() {
     }
 }
 
-/// Without a sync nothing is promised but order: what is left is how things were at some earlier time.
+/// Unsynced batches may be lost in a power cut, but the surviving batches must be a prefix of the history.
 #[test]
-fn what_was_not_synced_goes_from_the_end() {
+fn a_power_cut_loses_only_a_suffix_of_the_unsynced_writes() {
     for engine in durable() {
         for cut in 0..6 {
             let mountpoint = tempfile::tempdir().unwrap();
@@ -84,10 +84,10 @@ fn what_was_not_synced_goes_from_the_end() {
     }
 }
 
-/// Others sync a journal before they begin the next one. RocksDB does so only later, so that a disk may keep the next
-/// one and not the end of this one.
+/// RocksDB starts a new WAL file before it has synced the previous one. So a power cut can keep the new file and lose
+/// the end of the old file.
 #[test]
-fn what_follows_a_lost_end_is_lost_as_well() {
+fn rocksdb_does_not_replay_a_journal_whose_predecessor_lost_its_end() {
     for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
         let mountpoint = tempfile::tempdir().unwrap();
         let disk = disk(engine, 1);
@@ -126,10 +126,10 @@ fn what_follows_a_lost_end_is_lost_as_well() {
     }
 }
 
-/// Linux tells each open file once that something was lost. A thread of fjall's may be the one to hear it on the file
-/// that all of fjall shares, while somebody else waits behind it to sync the same journal.
+/// Linux reports a write-back error only once per open file. A worker of fjall may consume the error while a durable
+/// write waits to sync the same journal. That write must fail too.
 #[test]
-fn a_sync_that_waits_for_one_that_fails_does_not_take_its_own_for_a_good_one() {
+fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {
         let mountpoint = tempfile::tempdir().unwrap();
         let disk = disk(engine, 1);
@@ -138,14 +138,14 @@ fn a_sync_that_waits_for_one_that_fails_does_not_take_its_own_for_a_good_one() {
         store.apply(history::batch(1), Durability::Sync).unwrap();
         disk.hold_syncs();
         let synced = thread::scope(|scope| {
-            // It ends with the store. Before fjall flushes what is written here, it syncs its journal.
+            // This writer runs until the store stops. It triggers a flush, before which fjall syncs its journal.
             let writer = scope.spawn(|| (2..10_000).find(|n| store.apply(history::batch(*n), Durability::Os).is_err()));
             while !disk.holds_any() {
                 assert!(!writer.is_finished(), "{engine}: nothing is flushed");
                 sleep(Duration::from_millis(1));
             }
             let synced = scope.spawn(|| store.apply(Vec::new(), Durability::Sync));
-            // Until it waits as well.
+            // Give the durable write time to block too.
             sleep(Duration::from_millis(200));
             disk.lose_held();
             synced.join().unwrap()
@@ -157,7 +157,7 @@ fn a_sync_that_waits_for_one_that_fails_does_not_take_its_own_for_a_good_one() {
 }
 
 #[test]
-fn a_failed_fsync_is_the_end_and_is_never_tried_again() {
+fn a_failed_fsync_stops_the_store_and_is_never_retried() {
     for engine in durable() {
         let mountpoint = tempfile::tempdir().unwrap();
         let disk = disk(engine, 1);
@@ -178,7 +178,7 @@ fn a_failed_fsync_is_the_end_and_is_never_tried_again() {
         assert_eq!(store.stats().fsyncs, 2, "{engine}: one that worked, one that failed, none after it");
         drop(snapshot);
         drop(store);
-        Model::default().check(&*open(&options).expect("it opens again at what the disk holds"), 1);
+        Model::default().check(&*open(&options).expect("the store reopens"), 1);
         session.umount_and_join().unwrap();
     }
 }

@@ -1,12 +1,13 @@
-//! A disk in memory, mounted through FUSE, that forgets what was not synced when its power is cut.
+//! An in-memory FUSE file system that simulates power cuts by discarding unsynced data.
 //!
-//! It is as strict as POSIX allows: an fsync of a file keeps that file's bytes and not its name, an fsync of a
-//! directory keeps its names. [`PowerDisk::like_linux`] is as kind as ext4, XFS, Btrfs and F2FS are, and no kinder:
-//! there the fsync of a new file keeps the name that it was made under as well (renames and removals wait for the
-//! directory). A torn cut also keeps some pages that were not synced, in any order, and all names, as file systems with
+//! By default it guarantees only what POSIX does: an fsync of a file persists its contents, and an fsync of a directory
+//! persists its entries. With [`PowerDisk::like_linux`], the fsync of a new file also persists its directory entry, as
+//! on ext4, XFS, Btrfs and F2FS. Renames and unlinks still need an fsync of the directory.
+//!
+//! A *torn* cut also keeps a random subset of the unsynced pages. It keeps all directory entries, as file systems with
 //! ordered metadata do.
 
-// Named, because other tests include this file by its path.
+// The path is explicit, because other test crates include this file with `#[path]`.
 #[path = "power_disk/file.rs"]
 mod file;
 
@@ -24,7 +25,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const ROOT: u64 = 1;
 
-/// Nothing is remembered by the kernel: it would survive the cut.
+/// Disables the kernel's cache of attributes and entries, which would otherwise survive a power cut.
 const TTL: Duration = Duration::ZERO;
 
 #[derive(Clone, Default)]
@@ -39,7 +40,7 @@ enum Node {
     Directory(Directory),
 }
 
-/// See [`PowerDisk::cut_at_rename`].
+/// A power cut that [`PowerDisk::cut_at_rename`] has scheduled.
 struct Plan {
     renames: u32,
     after: bool,
@@ -52,15 +53,15 @@ struct State {
     power: bool,
     plan: Option<Plan>,
     syncs_fail: bool,
-    /// Who waits for an fsync while they are held, and for which open file.
+    /// The blocked fsync calls with their file handles. `Some` while [`PowerDisk::hold_syncs`] is in effect.
     held: Option<Vec<(FileHandle, ReplyEmpty)>>,
-    /// How many files were opened so far; the last one has this for a handle.
+    /// Number of files opened so far, which is also the last file handle.
     opened: u64,
-    /// Open files that have not been told yet that something was lost: see [`PowerDisk::lose_held`].
+    /// File handles whose next fsync fails, because [`PowerDisk::fail_held_syncs`] has simulated a write-back error.
     untold: BTreeSet<u64>,
-    /// Files without a name. They may still be open.
+    /// Inodes of unlinked files, which may still be open.
     removed: BTreeSet<u64>,
-    /// See [`PowerDisk::like_linux`].
+    /// Whether the fsync of a new file also persists its directory entry.
     keeps_new_names: bool,
     random: u64,
 }
@@ -154,7 +155,7 @@ impl State {
         Ok(())
     }
 
-    /// The plan, when the rename of `ino` is the one that it means.
+    /// Counts the rename of `ino` if it is a directory, and returns the scheduled cut if that is due.
     fn take_plan(&mut self, ino: INodeNo) -> Option<Plan> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan
@@ -169,7 +170,7 @@ impl State {
         self.held.take().into_iter().flatten().for_each(|(_, reply)| reply.error(Errno::EIO));
         if torn {
             let Self { nodes, random, .. } = self;
-            // In a fixed order, so that a seed decides.
+            // Sort the inodes, so that the result depends only on the seed.
             let mut all: Vec<_> = nodes.iter_mut().collect();
             all.sort_unstable_by_key(|(ino, _)| **ino);
             for (_, node) in all {
@@ -201,7 +202,7 @@ impl State {
         Ok(())
     }
 
-    /// Keeps the name of a file that has none yet on the disk.
+    /// Persists the directory entry of a file that has no durable entry yet.
     fn keep_new_name(&mut self, ino: u64) {
         let mut named = None;
         for (&parent, node) in &self.nodes {
@@ -236,7 +237,7 @@ impl State {
     }
 }
 
-/// See the module.
+/// A FUSE file system in memory that loses unsynced data at a simulated power cut. Clones share the same disk.
 #[derive(Clone)]
 pub(crate) struct PowerDisk(Arc<Mutex<State>>);
 
@@ -262,13 +263,14 @@ impl PowerDisk {
         })))
     }
 
-    /// The same, but the fsync of a new file keeps its name, too.
+    /// Makes the fsync of a new file persist its directory entry too, as Linux file systems do.
     pub(crate) fn like_linux(self) -> Self {
         self.state().keeps_new_names = true;
         self
     }
 
-    /// Mounts it; it goes when the session is dropped. `None`, with a line that says so, where that is not possible.
+    /// Mounts the disk until the session is dropped. If FUSE is not available, reports the test as skipped and returns
+    /// `None`.
     pub(crate) fn mount(&self, at: &Path) -> Option<BackgroundSession> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("power-disk".into()), MountOption::RW];
@@ -281,17 +283,19 @@ impl PowerDisk {
         }
     }
 
-    /// From now on everything fails, and what was not synced is forgotten; `torn`: some of it.
+    /// Cuts the power: all further operations fail, and unsynced data is lost. If `torn`, a random part of that data
+    /// survives.
     pub(crate) fn cut(&self, torn: bool) {
         self.state().cut(torn);
     }
 
-    /// As [`Self::cut`], at the `renames`th renaming of a directory from now on: right before it, or right `after` it.
+    /// Schedules a power cut at the `renames`th next rename of a directory: just before it, or just after it if `after`
+    /// is set.
     pub(crate) fn cut_at_rename(&self, renames: u32, after: bool, torn: bool) {
         self.state().plan = Some(Plan { renames, after, torn });
     }
 
-    /// As [`Self::cut`], but everything was on the disk in time, except for what was not synced of the file `lost`.
+    /// Cuts the power so that only the file named `lost` loses its unsynced data.
     pub(crate) fn cut_without(&self, lost: &OsStr) {
         let mut state = self.state();
         let is_lost = |node: &Node| matches!(node, Node::Directory(directory) if directory.live.contains_key(lost));
@@ -308,18 +312,18 @@ impl PowerDisk {
         state.cut(false);
     }
 
-    /// From now on no fsync comes to an end, until the power is cut or [`Self::lose_held`] ends them.
+    /// Blocks every fsync of a file, until the power is cut or [`Self::fail_held_syncs`] is called.
     pub(crate) fn hold_syncs(&self) {
         self.state().held = Some(Vec::new());
     }
 
-    /// Whether somebody waits for an fsync that is held.
+    /// Whether an fsync call is blocked.
     pub(crate) fn holds_any(&self) -> bool {
         self.state().held.as_ref().is_some_and(|held| !held.is_empty())
     }
 
-    /// The fsyncs that are held fail, and later ones work again, but for this: as on Linux, each open file is told once
-    /// that something was lost, whoever asks.
+    /// Fails the blocked fsync calls and stops blocking. As on Linux, every other open file reports the error once, at
+    /// its next fsync.
     pub(crate) fn lose_held(&self) {
         let mut state = self.state();
         state.untold = (1..=state.opened).collect();
@@ -330,12 +334,11 @@ impl PowerDisk {
         }
     }
 
-    /// Whether it has power.
     pub(crate) fn has_power(&self) -> bool {
         self.state().power
     }
 
-    /// The power is back: the disk has what was kept. Mount it again.
+    /// Restores the power, with only the durable data left. The caller must mount the disk again.
     pub(crate) fn restore(&self) {
         let mut state = self.state();
         let mut reachable = HashMap::new();
@@ -359,7 +362,7 @@ impl PowerDisk {
         state.power = true;
     }
 
-    /// Whether every fsync fails from now on.
+    /// Sets whether every fsync fails.
     pub(crate) fn fail_syncs(&self, fail: bool) {
         self.state().syncs_fail = fail;
     }

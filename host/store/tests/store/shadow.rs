@@ -1,4 +1,4 @@
-//! A second engine that gets the same batches: the store itself behaves as if it were alone, and what differs is found.
+//! Tests the shadow engine: it must not affect the primary store, and comparisons must find every difference.
 
 use crate::full::SmallDisk;
 use crate::history::{Model, Writer, batch, last};
@@ -15,13 +15,14 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// Each engine, and another one that shadows it: itself, in a binary that has no other.
+/// Pairs of a primary engine and a shadow engine. In a binary with only one persistent engine, that engine shadows
+/// itself.
 fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     let alone = durable().filter(|_| crate::pairs().next().is_none());
     crate::pairs().chain(alone.map(|engine| (engine, engine)))
 }
 
-/// A store with a shadow that is compared without a pause.
+/// Options for a store whose shadow is compared almost continuously.
 pub(crate) fn shadowed((engine, shadow): (Engine, Engine), directory: &Path) -> Options {
     let compare_every = Duration::from_millis(1);
     let shadow = ShadowOptions { engine: small(shadow, directory), compare_every, ..ShadowOptions::default() };
@@ -36,7 +37,7 @@ fn stats(store: &dyn Store) -> ShadowStats {
     store.stats().shadow.expect("a store with a shadow")
 }
 
-/// Waits until the shadow is as wanted.
+/// Waits until the shadow's statistics satisfy `wanted`.
 fn wait(store: &dyn Store, wanted: impl Fn(&ShadowStats) -> bool) -> ShadowStats {
     let began = Instant::now();
     loop {
@@ -44,7 +45,7 @@ fn wait(store: &dyn Store, wanted: impl Fn(&ShadowStats) -> bool) -> ShadowStats
         if wanted(&stats) {
             return stats;
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "it never comes to that: {stats:?}");
+        assert!(began.elapsed() < Duration::from_secs(60), "timed out waiting for the shadow: {stats:?}");
         sleep(Duration::from_millis(1));
     }
 }
@@ -56,7 +57,7 @@ fn wait_following(store: &dyn Store) -> ShadowStats {
     })
 }
 
-/// Waits until each entry was compared at least once more.
+/// Waits until every entry has been compared again, or the shadow has stopped.
 fn wait_compared(store: &dyn Store) -> ShadowStats {
     let (before, entries) = (stats(store).compared, contents(store).len() as u64);
     wait(store, |stats| stats.compared > before + 2 * entries || stats.state.has_ended())
@@ -77,7 +78,7 @@ fn assert_not_even(options: &Options) {
     assert!(matches!(refused, OpenError::ShadowNotEven { .. }), "{refused}");
 }
 
-/// Lets a history go on until batch `to`.
+/// Applies the next batches of the history, up to batch `to`.
 fn go_on(store: &dyn Store, to: u64) {
     for n in last(store) + 1..=to {
         store.apply(batch(n), Durability::Os).unwrap();
@@ -85,7 +86,7 @@ fn go_on(store: &dyn Store, to: u64) {
 }
 
 #[test]
-fn every_engine_behaves_with_a_shadow_and_the_shadow_holds_the_same() {
+fn every_engine_passes_the_conformance_suite_with_an_identical_shadow() {
     for pair in pairs() {
         let directories = RefCell::new(Vec::new());
         conformance::behaves(&|| {
@@ -101,14 +102,14 @@ fn every_engine_behaves_with_a_shadow_and_the_shadow_holds_the_same() {
 }
 
 #[test]
-fn a_shadow_goes_on_where_it_was_when_the_store_is_opened_again() {
+fn a_shadow_needs_no_backfill_after_a_clean_restart() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let (options, openings) = (shadowed(pair, directory.path()), Cell::new(0));
         conformance::survives_reopening(&|| {
             let store = open(&options).unwrap();
             let before = contents(&*store).len();
-            assert_eq!(wait_following(&*store).filled, 0, "{pair:?}: it was empty with the store, or holds the same");
+            assert_eq!(wait_following(&*store).filled, 0, "{pair:?}: the shadow needs no backfill");
             assert_eq!(before > 0, openings.replace(openings.get() + 1) > 0);
             store
         });
@@ -116,13 +117,13 @@ fn a_shadow_goes_on_where_it_was_when_the_store_is_opened_again() {
     }
 }
 
-/// A key of its own table row, so that pages of the fill hold many of them.
+/// One of 3,000 keys that the history does not use. Their values span many pages of the backfill.
 fn wide(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
 
 #[test]
-fn a_store_with_data_fills_its_shadow_while_it_takes_writes_and_no_lag_is_a_difference() {
+fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let mut options = shadowed(pair, directory.path());
@@ -135,7 +136,8 @@ fn a_store_with_data_fills_its_shadow_while_it_takes_writes_and_no_lag_is_a_diff
         drop(store);
         let store = open(&options).unwrap();
         let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Until it was compared for a while: pages that were copied, and pages that were not yet, are written over.
+        // Write until many entries have been compared. The writes hit both pages that are already backfilled and pages
+        // that are not.
         while stats(&*store).compared < 10_000 {
             n += 1;
             let mut changes = batch(n);
@@ -151,11 +153,11 @@ fn a_store_with_data_fills_its_shadow_while_it_takes_writes_and_no_lag_is_a_diff
                 ShadowState::Filling => wrote_while_filling += 1,
                 state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
             }
-            // A machine that is busy elsewhere is not what is tried here.
+            // Let the shadow catch up, so that a busy test machine does not overflow its queue.
             while stats(&*store).lag > 300 {
                 sleep(Duration::from_millis(1));
             }
-            // An engine in the sandbox takes a minute for this on a slow machine.
+            // A plugin engine needs a minute for this loop on a slow machine.
             assert!(began.elapsed() < Duration::from_secs(300), "{:?}", stats(&*store));
             sleep(Duration::from_micros(300));
         }
@@ -172,7 +174,7 @@ fn a_store_with_data_fills_its_shadow_while_it_takes_writes_and_no_lag_is_a_diff
 }
 
 #[test]
-fn what_differs_is_found_by_a_look_at_both_closed_and_while_the_store_is_open() {
+fn differences_are_found_both_offline_and_while_the_store_is_open() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed(pair, directory.path());
@@ -189,7 +191,7 @@ fn what_differs_is_found_by_a_look_at_both_closed_and_while_the_store_is_open() 
         drop(store);
         assert_same(&options);
         let planted = open(&small(pair.1, &directory.path().join("shadow"))).unwrap();
-        let extra = Change::Put { table: Table::Hints, key: "of nobody".into(), value: "c".into() };
+        let extra = Change::Put { table: Table::Hints, key: "stray".into(), value: "c".into() };
         let lacks = Change::Delete { table: Table::Records, key: second.into() };
         planted.apply(vec![put(first, "A"), lacks, extra], Durability::Sync).unwrap();
         drop(planted);
@@ -199,7 +201,7 @@ fn what_differs_is_found_by_a_look_at_both_closed_and_while_the_store_is_open() 
             let expected = [
                 (Table::Records, second.as_bytes(), How::Missing),
                 (Table::Records, first.as_bytes(), How::Other),
-                (Table::Hints, b"of nobody", How::Extra),
+                (Table::Hints, b"stray", How::Extra),
             ];
             assert_eq!((found.differing(), &samples[..]), (3, &expected[..]));
             assert_eq!((found.store.engine, found.shadow.engine), pair, "nothing was exchanged");
@@ -209,13 +211,13 @@ fn what_differs_is_found_by_a_look_at_both_closed_and_while_the_store_is_open() 
         assert_eq!((found.state, found.filled), (ShadowState::Following, 0), "{found:?}");
         let shown = found.samples.join("; ");
         assert!(shown.contains("records planted-other: another value"), "{shown}");
-        assert!(shown.contains("hints of nobody: only in the shadow"), "{shown}");
+        assert!(shown.contains("hints stray: only in the shadow"), "{shown}");
         assert_eq!(store.get(Table::Records, first.as_bytes()).unwrap().as_deref(), Some(&b"a"[..]));
     }
 }
 
 #[test]
-fn a_shadow_that_can_not_keep_up_ends_and_the_next_start_fills_a_new_one() {
+fn a_slow_shadow_stops_and_is_backfilled_at_the_next_start() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed(pair, directory.path());
@@ -227,7 +229,7 @@ fn a_shadow_that_can_not_keep_up_ends_and_the_next_start_fills_a_new_one() {
         assert_eq!(ended.state, ShadowState::Behind, "{ended:?}");
         assert!(ended.reason.contains("too slow"), "{ended:?}");
         go_on(&*store, 600);
-        assert_eq!(wait(&*store, |stats| stats.queue_bytes == 0).batches, ended.batches, "it takes no more");
+        assert_eq!(wait(&*store, |stats| stats.queue_bytes == 0).batches, ended.batches, "the shadow has stopped");
         drop(store);
         assert_not_even(&options);
         let store = open(&options).unwrap();
@@ -239,7 +241,7 @@ fn a_shadow_that_can_not_keep_up_ends_and_the_next_start_fills_a_new_one() {
 }
 
 #[test]
-fn a_damaged_shadow_fails_alone() {
+fn a_corrupt_shadow_fails_without_affecting_the_store() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed(pair, directory.path());
@@ -267,7 +269,7 @@ fn a_damaged_shadow_fails_alone() {
 }
 
 #[test]
-fn a_full_disk_ends_the_shadow_and_what_it_took_is_given_back() {
+fn a_full_disk_stops_the_shadow_and_its_files_are_deleted() {
     for pair in pairs() {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = tempfile::tempdir().unwrap();
@@ -289,16 +291,16 @@ fn a_full_disk_ends_the_shadow_and_what_it_took_is_given_back() {
         assert!(failed.state == ShadowState::Failed && failed.reason.contains("the disk is full"), "{failed:?}");
         let began = Instant::now();
         while disk.path.join("live").exists() {
-            assert!(began.elapsed() < Duration::from_secs(30), "its files stay");
+            assert!(began.elapsed() < Duration::from_secs(30), "the shadow's files were not deleted");
             sleep(Duration::from_millis(5));
         }
-        store.apply(batch(1), Durability::Sync).expect("the store goes on");
+        store.apply(batch(1), Durability::Sync).expect("the primary store still accepts writes");
         assert_eq!(last(&*store), 1);
     }
 }
 
 #[test]
-fn after_kill_9_the_shadow_is_filled_anew_and_shows_no_difference() {
+fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed(pair, directory.path());
@@ -309,7 +311,7 @@ fn after_kill_9_the_shadow_is_filled_anew_and_shows_no_difference() {
             sleep(Duration::from_millis(300 + round * 170));
             let acked = writer.kill();
             let refused = verify(&options, &mut |_| {}).expect_err("there is nothing to compare");
-            // If it was killed before there were any files of the shadow.
+            // `NoShadow` occurs if the writer was killed before it created the shadow's files.
             assert!(matches!(refused, OpenError::ShadowNotEven { .. } | OpenError::NoShadow { .. }), "{refused}");
             let store = open(&options).unwrap();
             assert!(wait_following(&*store).filled > 0);
@@ -323,7 +325,7 @@ fn after_kill_9_the_shadow_is_filled_anew_and_shows_no_difference() {
 }
 
 #[test]
-fn a_promoted_shadow_is_the_store_and_until_it_opens_there_is_a_way_back() {
+fn a_promotion_needs_no_copy_and_can_be_reverted_until_the_next_start() {
     for (engine, second) in pairs().filter(|(engine, second)| engine != second) {
         for opened in [engine, second] {
             let directory = tempfile::tempdir().unwrap();
@@ -353,7 +355,7 @@ fn a_promoted_shadow_is_the_store_and_until_it_opens_there_is_a_way_back() {
 }
 
 #[test]
-fn a_shadow_of_another_time_is_filled_anew_and_one_that_nobody_wants_goes() {
+fn an_outdated_shadow_is_backfilled_and_an_unconfigured_one_is_deleted() {
     for (engine, second) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed((engine, second), directory.path());
@@ -366,7 +368,7 @@ fn a_shadow_of_another_time_is_filled_anew_and_one_that_nobody_wants_goes() {
             filled
         };
         assert_eq!(even(), 0);
-        // Opened without it, the store goes on alone.
+        // Opening the store without a shadow deletes the shadow's files.
         drop(open(&small(engine, directory.path())).unwrap());
         assert!(!directory.path().join("shadow").exists());
         assert!(even() > 0);

@@ -1,11 +1,11 @@
-//! A snapshot shows whole batches, also while the engine flushes and compacts.
+//! Tests that a snapshot contains only complete batches, also while the engine flushes and compacts.
 
 use mks_logic::port::{Change, Durability, Table};
 use mks_store::{Engine, Options};
 use std::thread;
 
 #[test]
-fn a_flush_shows_no_half_batch() {
+fn a_flush_never_exposes_a_partial_batch() {
     const KEYS: u32 = 2_000;
     let directory = tempfile::tempdir().unwrap();
     let options = Options { memtable_bytes: 1 << 20, ..crate::small(Engine::Fjall, directory.path()) };

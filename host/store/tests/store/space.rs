@@ -1,4 +1,4 @@
-//! What was written over gives its space back.
+//! Tests that engines reclaim the disk space of overwritten values.
 
 use crate::{durable, small};
 use bytes::Bytes;
@@ -6,13 +6,13 @@ use mks_logic::port::{Change, Durability, Table};
 use mks_store::{Options, open};
 
 const KEYS: u64 = 20_000;
-/// So long that the keys alone fill many files: a file of values may be mentioned in all of them.
+/// Keys are so long that they alone fill many table files, all of which may refer to the same blob file.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 3 << 10;
 /// How often each value is written on average.
 const TIMES: u64 = 8;
 
-/// Numbers without any order.
+/// A xorshift generator of pseudo-random numbers.
 struct Noise(u64);
 
 impl Noise {
@@ -45,7 +45,7 @@ fn large_values_that_are_written_over_do_not_pile_up() {
         }
         let (live, taken) = (KEYS * (KEY_BYTES + VALUE_BYTES) as u64, store.stats().disk_bytes);
         println!("{engine}: {} MiB for {} MiB", taken >> 20, live >> 20);
-        // Twice, and fjall's journals.
+        // Allow a space amplification of 2, plus 192 MiB for fjall's journals.
         assert!(taken < 2 * live + (192 << 20), "{engine}: {taken} bytes for {live}");
     }
 }

@@ -1,4 +1,4 @@
-//! A store gets another engine by being opened with it: nothing is lost, whatever happens on the way.
+//! Tests the migration of a store to another engine. No crash, cancellation or error may lose data.
 
 #[cfg(target_os = "linux")]
 use crate::power::unmount;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const BATCHES: u64 = 400;
 
-/// A closed store with a history.
+/// Creates a store with the first [`BATCHES`] batches of the history, and closes it.
 fn fill(engine: Engine, directory: &Path) {
     let store = open(&small(engine, directory)).unwrap();
     for n in 1..=BATCHES {
@@ -36,11 +36,11 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 fn refused(opened: Result<Arc<dyn Store>, OpenError>) -> OpenError {
-    opened.err().expect("it is refused")
+    opened.err().expect("the open fails")
 }
 
 #[test]
-fn a_store_is_opened_with_another_engine_and_back_again_and_holds_the_same() {
+fn a_migration_to_another_engine_and_back_keeps_all_data() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         fill(from, directory.path());
@@ -51,12 +51,12 @@ fn a_store_is_opened_with_another_engine_and_back_again_and_holds_the_same() {
         };
         let store = open_watched(&small(to, directory.path()), &Adapters::default(), &mut watch).unwrap();
         assert_whole(&*store, to);
-        let last = told.last().expect("whoever waits is told");
+        let last = told.last().expect("progress is reported");
         assert!(last.checking && (last.from.engine, last.to.engine) == (from, to), "{last:?}");
         store.apply(history::batch(BATCHES + 1), Durability::Sync).unwrap();
         drop(store);
         assert_eq!(names(directory.path()), ["live", "lock"], "the old engine's files are gone");
-        // It is an ordinary store now, and the way back is the same.
+        // The migrated store reopens normally, and can be migrated back.
         for engine in [to, from, from] {
             let store = open(&small(engine, directory.path())).unwrap();
             history::Model::default().check(&*store, BATCHES + 1);
@@ -66,7 +66,7 @@ fn a_store_is_opened_with_another_engine_and_back_again_and_holds_the_same() {
 }
 
 #[test]
-fn whoever_watches_may_stop_it_at_any_time_and_nothing_has_changed() {
+fn a_migration_can_be_cancelled_at_any_point_without_any_change() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         fill(from, directory.path());
@@ -85,14 +85,14 @@ fn whoever_watches_may_stop_it_at_any_time_and_nothing_has_changed() {
                     break;
                 }
             }
-            assert_eq!(names(directory.path()), ["live", "lock"], "what was copied is gone");
+            assert_eq!(names(directory.path()), ["live", "lock"], "the partial copy is deleted");
             assert_whole(&*open(&small(from, directory.path())).unwrap(), from);
         }
-        assert!(told > 6, "{from} to {to}: it was stopped at {told} places only");
+        assert!(told > 6, "{from} to {to}: the migration was cancelled at {told} places only");
     }
 }
 
-/// What is in the directory of a store, by name, after a crash.
+/// A store directory as a crash would leave it, assembled from copies of stores under the given names.
 struct Crashed(tempfile::TempDir);
 
 impl Crashed {
@@ -124,10 +124,10 @@ fn a_crash_between_any_two_steps_leaves_a_store_that_opens_with_either_engine() 
         let steps: [(&[(&Path, &str)], &str); 6] = [
             (&[(old, "live"), (half, "building")], "the copy has begun"),
             (&[(old, "live"), (new, "building")], "the copy is whole, nothing was moved"),
-            (&[(old, "replaced"), (new, "building")], "the old one has made room"),
-            (&[(old, "replaced"), (new, "live")], "the new one is there, and has not opened"),
-            (&[(new, "live"), (old, "building")], "the new one has opened, the old one goes"),
-            (&[(new, "live"), (half, "building")], "half of the old one has gone"),
+            (&[(old, "replaced"), (new, "building")], "the old store was renamed"),
+            (&[(old, "replaced"), (new, "live")], "the new store is live, and has not opened"),
+            (&[(new, "live"), (old, "building")], "the new store has opened, the old one is being deleted"),
+            (&[(new, "live"), (half, "building")], "the old store is half deleted"),
         ];
         for (stores, step) in steps {
             Crashed::of(stores).assert_opens(to, step);
@@ -137,7 +137,7 @@ fn a_crash_between_any_two_steps_leaves_a_store_that_opens_with_either_engine() 
 }
 
 #[test]
-fn a_new_engine_that_does_not_open_leaves_the_old_one_whole() {
+fn if_the_new_store_does_not_open_the_old_store_stays_intact() {
     for (from, to) in pairs() {
         let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         fill(from, old.path());
@@ -157,7 +157,7 @@ fn a_new_engine_that_does_not_open_leaves_the_old_one_whole() {
 }
 
 #[test]
-fn without_room_for_a_copy_nothing_is_begun() {
+fn a_migration_does_not_start_without_enough_free_space() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         fill(from, directory.path());
@@ -171,7 +171,7 @@ fn without_room_for_a_copy_nothing_is_begun() {
 }
 
 #[test]
-fn a_damaged_store_is_not_copied_as_if_it_were_whole() {
+fn a_store_that_lost_synced_data_is_not_migrated() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let store = open(&small(from, directory.path())).unwrap();
@@ -182,7 +182,7 @@ fn a_damaged_store_is_not_copied_as_if_it_were_whole() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // The disk goes back to an earlier time, but for the file that remembers what it had promised.
+        // Simulate lost synced writes: combine the older copy of the store with the newer beacon file.
         let floor = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), floor).unwrap();
         let refused = refused(open(&small(to, before.path())));
@@ -200,7 +200,7 @@ fn an_engine_that_this_binary_lacks_can_not_be_read() {
     fs::write(&marker, text.replace("fjall", "rocksdb")).unwrap();
     let refused = refused(open(&small(Engine::Fjall, directory.path())));
     if BUILT.contains(&Engine::RocksDb) {
-        // The marker lies: no files of RocksDB are there.
+        // The marker names RocksDB, but the directory has no RocksDB files.
         assert!(matches!(refused, OpenError::Corrupt { .. }), "{refused}");
     } else {
         let of_rocksdb = |found: &Stack| found.engine == Engine::RocksDb;
@@ -219,8 +219,8 @@ fn child_swaps() {
     drop(open(&small(engine, Path::new(&var("MKS_STORE_TEST_DIRECTORY")))).unwrap());
 }
 
-/// Each renaming is one step of the exchange. Right after it nothing has made it durable; what did is there right
-/// before the next one.
+/// Cuts the power just before and just after each rename of the swap. Just after a rename, the rename is not durable
+/// yet. Just before the next rename, it is.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_power_cut_at_any_step_loses_nothing() {
@@ -231,7 +231,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
         let cuts = (1..=RENAMES).flat_map(|rename| [(rename, false), (rename, true)]);
         let cuts = cuts.chain([(RENAMES + 1, false)]).flat_map(|cut| [(cut, false), (cut, true)]);
         for ((rename, after), torn) in cuts {
-            // What fjall needs beyond POSIX: see the tests of power cuts.
+            // fjall needs the fsync of a new file to persist its directory entry, which POSIX does not guarantee.
             let disk = PowerDisk::new(u64::from(rename)).like_linux();
             let Some(session) = disk.mount(mountpoint.path()) else { return };
             fill(from, &directory);
@@ -247,7 +247,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
             assert_eq!(disk.has_power(), rename > RENAMES, "{cut}");
             assert_eq!(status.unwrap().success(), rename > RENAMES, "{cut}");
             if rename > RENAMES {
-                // All is done, and stays so.
+                // The migration has finished, and must survive a power cut now.
                 disk.cut(torn);
             }
             unmount(session);

@@ -1,11 +1,11 @@
-//! A file of the disk: its bytes as programs see them, and what the disk would have of them after a power cut.
+//! A file of the simulated disk: its current contents, and the contents that would survive a power cut.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 pub(super) const PAGE: usize = 4096;
 
-/// Bytes of a file, holes left out.
+/// The contents of a sparse file.
 #[derive(Clone, Default)]
 pub(super) struct Content {
     pub(super) pages: HashMap<u64, Arc<[u8; PAGE]>>,
@@ -16,7 +16,7 @@ pub(super) struct Content {
 pub(super) struct File {
     pub(super) live: Content,
     pub(super) kept: Content,
-    /// Pages of `live` that `kept` does not have yet.
+    /// Pages of `live` that are not in `durable` yet.
     pub(super) dirty: BTreeSet<u64>,
 }
 
