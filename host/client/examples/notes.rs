@@ -38,7 +38,7 @@ async fn add(client: &Client, topic: &str, number: u32) -> Result<(), Error> {
     let note = Key { sort_key: format!("{topic}/{now_ms}-{number:010}").into(), ..notes() };
     let request = put_request(note, format!("note {number}"));
     match client.put(request.clone()).await {
-        // The write may have happened. No other client writes this key, so a second one does no harm.
+        // The write may have happened. No other client writes this key, so a retry is harmless.
         Err(error) if error.is_transient() => client.put(request).await.map(drop),
         done => done.map(drop),
     }

@@ -1,4 +1,5 @@
-//! Sends requests to the first node that answers, and to the next one where that is safe.
+//! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
+//! safe.
 
 use crate::connect::{ANSWER_BYTES_MAX, Kept, Search, addresses, innermost, is_connection_lost, is_unsent, kv_client};
 use crate::credentials::{Channel, Credentials};
@@ -18,48 +19,51 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tonic::{Code, Response, Status};
 
-/// How much longer than the node's own deadline the client waits: the node's answer says more than a timeout here.
+/// How long the client waits beyond the request's deadline. The node's own error is more informative than a local
+/// timeout.
 const DEADLINE_SLACK: Duration = Duration::from_secs(2);
-/// A node answers within its own longest deadline (an hour at most, a minute usually) and a few seconds, whatever the
-/// request.
+/// The client's timeout for a request without a deadline. It is a few seconds above a node's usual maximum deadline of
+/// one minute, which can be configured up to an hour.
 const PATIENCE: Duration = Duration::from_secs(67);
-/// A node answers questions about itself and the cluster sooner.
+/// The deadline for reads of the `Admin` and `Access` services, which nodes answer quickly.
 const READ_PATIENCE: Duration = Duration::from_secs(20);
 
-/// What to do when the connection breaks, or no answer comes, after the request was sent.
+/// What the client does if the connection breaks or times out after a request was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retry {
-    /// Ask the next node: the request changes nothing.
+    /// Retry on the next node, because the request changes nothing.
     Read,
-    /// Return the error: the change may have happened.
+    /// Return the error, because the change may have happened.
     Write,
-    /// Ask the next node: nodes recognise the request by its id and apply it once. If no other node answers, the error
-    /// says that the change may have happened.
+    /// Retry on the next node, because nodes deduplicate the request by its id. If no other node answers, the error
+    /// reports that the change may have happened.
     Once,
 }
 
 /// A client of one node, or of several nodes of a cluster.
 ///
-/// [`Client::connect`] makes one that knows the ring, for programs that send many requests. [`Client::new`] makes one
-/// that uses only the given addresses, for single requests and behind proxies. Clones are cheap and share connections.
+/// [`Client::connect`] creates a client that routes by the ring, for programs that send many requests. [`Client::new`]
+/// creates a client that uses only the given addresses, for single requests and behind proxies. Clones are cheap and
+/// share connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     addresses: Vec<String>,
     credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
     kept: Arc<Kept>,
-    /// What the client knows of the cluster, if it learns the ring.
+    /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
-    /// The session token. A request holds the lock until it has its answer.
+    /// The session token. A request holds the lock until its response arrives.
     pub(crate) session: Option<Arc<Mutex<Bytes>>>,
 }
 
 impl Client {
-    /// A client of the nodes at these addresses, `HOST:PORT` each. It tries them in this order, and connects when it is
-    /// first used. It stays with the node that answered last, until that node fails or the client is idle for 5 s.
+    /// Creates a client of the nodes at these addresses, `HOST:PORT` each. The client connects on first use, and tries
+    /// the addresses in order. It stays with the node that answered last, until that node fails or the client is idle
+    /// for 5 s.
     ///
     /// # Errors
-    /// When there is no address, or one of the texts is none.
+    /// When no address is given, or an address is invalid.
     pub fn new<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
         Ok(Self {
             addresses: addresses(nodes)?,
@@ -71,37 +75,37 @@ impl Client {
         })
     }
 
-    /// A client of the given addresses with these credentials. It shares no connections with this one, and knows the
-    /// ring only after [`Self::discover`].
+    /// Returns a client with the same addresses and these credentials. The new client opens its own connections, and
+    /// routes by the ring only after [`Self::discover`].
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
         Self { credentials: Arc::new(credentials), kept: Arc::default(), routes: None, ..self }
     }
 
-    /// Its TLS settings and its token.
+    /// The client's TLS settings and token.
     #[must_use]
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
     }
 
-    /// A client of other addresses, with the same credentials.
+    /// Creates a client of other addresses, with the same credentials.
     ///
     /// # Errors
-    /// See [`Self::new`].
+    /// When no address is given, or an address is invalid.
     pub fn at<T: AsRef<str>>(&self, nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
         Ok(Self { credentials: Arc::clone(&self.credentials), ..Self::new(nodes)? })
     }
 
-    /// Sets the deadline of reads and writes whose options have none: the node answers within it, or returns an error.
-    /// Without a deadline here, the configuration of the node decides.
+    /// Sets the default deadline of reads and writes: the node answers within it, or returns an error. Without a
+    /// default, the node's configuration decides.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline_ms = Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         self
     }
 
-    /// A clone with read-your-writes and monotonic reads. It continues the session of a token, or begins one. Requests
-    /// of one session run one after the other.
+    /// Returns a clone with read-your-writes and monotonic reads. The clone continues the session of `token`, or starts
+    /// a new session. Requests of one session run one after the other.
     #[must_use]
     pub fn session(&self, token: Option<Bytes>) -> Self {
         let token = token.filter(|token| !token.is_empty()).unwrap_or(Bytes::from_static(NEW_SESSION));
@@ -117,13 +121,13 @@ impl Client {
         self.routes.as_ref().map(|routes| Arc::clone(&routes.borrow()))
     }
 
-    /// The addresses, with their ports.
+    /// The node addresses that this client was created with, as `HOST:PORT`.
     #[must_use]
     pub fn addresses(&self) -> &[String] {
         &self.addresses
     }
 
-    /// What a node says about itself and the health of the cluster.
+    /// Returns the status of one node and its view of the cluster's health.
     ///
     /// # Errors
     /// When no node answers.
@@ -140,10 +144,10 @@ impl Client {
         Ok(self.admin(Retry::Read, ask).await?.members)
     }
 
-    /// Creates a keyspace. Other nodes may take a moment to know it.
+    /// Creates a keyspace. The change may take a moment to reach other nodes.
     ///
     /// # Errors
-    /// When it exists, when the definition makes no sense, or when no majority of the voters answers.
+    /// When the keyspace exists, the definition is invalid, or no majority of the voters answers.
     pub async fn create_keyspace(&self, definition: KeyspaceDefinition) -> Result<KeyspaceResponse, Error> {
         let ask = |mut admin: AdminClient<Channel>| {
             let request = CreateKeyspaceRequest { keyspace: Some(definition.clone()) };
@@ -155,7 +159,7 @@ impl Client {
     /// Sends any request to the service `Kv` of the first node that can serve it.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
     pub async fn kv<T, F>(
         &self,
         retry: Retry,
@@ -171,7 +175,7 @@ impl Client {
     /// Sends any request to the service `Admin` of the first node that can serve it.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
     pub async fn admin<T, F>(&self, retry: Retry, ask: impl Fn(AdminClient<Channel>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -179,10 +183,10 @@ impl Client {
         self.admin_within(retry, (retry == Retry::Read).then_some(READ_PATIENCE), ask).await
     }
 
-    /// Sends a request to the service `Admin`, and gives each node this time to answer. `None` is about a minute.
+    /// Sends a request to the service `Admin`, and gives each node `deadline` to answer. `None` is about a minute.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
     pub async fn admin_within<T, F>(
         &self,
         retry: Retry,
@@ -199,7 +203,7 @@ impl Client {
     /// Sends any request to the service `Access` of the first node that can serve it.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
     pub async fn access<T, F>(&self, retry: Retry, ask: impl Fn(AccessClient<Channel>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -209,7 +213,8 @@ impl Client {
         self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
     }
 
-    /// All requests go through here, so that each of them finds the next node in the same way. `owners` come first.
+    /// Sends a request with failover: to `owners` first, then to the node that answered last, then to all other
+    /// addresses. Every request goes through this function.
     pub(crate) async fn ask<T, F>(
         &self,
         retry: Retry,
@@ -244,7 +249,8 @@ impl Client {
                 if !is_connection_lost(status) {
                     self.kept.set(address, channel);
                     let refused = Error::from(status.clone());
-                    // That this node did nothing says nothing about an earlier attempt.
+                    // An earlier attempt may have applied the change, even if this node rejected it. Then report the
+                    // earlier error.
                     return Err(unsure.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
                 }
             }
@@ -270,7 +276,7 @@ impl Client {
     }
 }
 
-/// What to note about a node that did nothing, so that another one may be asked.
+/// Returns the failed attempt if `status` proves that the node did nothing, so that failover is safe.
 fn elsewhere(address: &str, status: &Status) -> Option<Attempt> {
     let address = address.to_owned();
     let detail = detail_of(status);
@@ -283,14 +289,15 @@ fn elsewhere(address: &str, status: &Status) -> Option<Attempt> {
     is_unsent(status).then(|| Attempt { address, reason: innermost(status), detail: None })
 }
 
-/// The error when no node served a request. A node without a leader could have served it had there been a majority.
+/// The error when no node served a request. If a node reported `NO_LEADER`, that is returned, as the likely cause is a
+/// missing majority.
 fn no_node(mut tries: Vec<Attempt>) -> Error {
     let is_leaderless = |detail: &mut Box<ErrorDetail>| detail.reason == NO_LEADER;
     let leaderless = tries.iter_mut().rev().find_map(|attempt| attempt.detail.take_if(is_leaderless));
     leaderless.map_or(Error::Unreachable(tries), Error::Refused)
 }
 
-/// The server speaks gRPC and does not know this call: nothing happened.
+/// Whether the server speaks gRPC but does not implement the call, as on a node's peer port. The request had no effect.
 fn is_another_port(status: &Status) -> bool {
     mks_proto::detail_of(status).is_none() && status.code() == Code::Unimplemented
 }
@@ -335,7 +342,7 @@ mod tests {
         (address, accepted)
     }
 
-    /// Sends a request. Each node that is asked takes the next one of `answers`.
+    /// Sends a request to mock nodes. Each attempt gets the next entry of `answers`.
     async fn ask(addresses: Vec<String>, retry: Retry, answers: Vec<Result<u8, Status>>) -> Result<u8, Error> {
         let answers = RefCell::new(answers.into_iter());
         let ask = |_: &str, _| {
@@ -355,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn another_node_is_asked_where_the_page_of_errors_says_that_nothing_was_done() {
+    fn failover_and_error_classes_match_the_table_in_the_docs() {
         let page = include_str!("../../../docs/errors.md");
         let mut reasons = 0;
         for line in page.lines() {
@@ -364,7 +371,7 @@ mod tests {
                 && let Some(reason) = reason.strip_prefix('`')
             {
                 let detail = ErrorDetail { reason: reason.trim_end_matches('`').into(), ..ErrorDetail::default() };
-                // A client above its rate limit must slow down, and not ask every node.
+                // A rate-limited client must slow down, and not try every node.
                 let goes_on = matches!(retry, "yes" | "other node") && detail.reason != "RATE_LIMITED";
                 assert_eq!(is_elsewhere(&detail), goes_on, "{line}");
                 let error = Error::Refused(Box::new(detail));
@@ -378,8 +385,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_passes_over_a_paused_node_and_is_sent_once() {
-        // The kernel accepts connections for it, as it does for a process that was stopped.
+    async fn a_write_skips_a_paused_node_and_is_sent_once() {
+        // A listener that never calls `accept` acts like a paused process: the kernel still completes connections.
         let paused = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addresses = vec![paused.local_addr().unwrap().to_string(), node().await];
         let begun = Instant::now();
@@ -388,7 +395,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_without_a_leader_leads_to_the_next_one() {
+    async fn a_request_fails_over_from_a_node_without_a_leader() {
         let addresses = vec![node().await, node().await];
         assert_eq!(ask(addresses.clone(), Retry::Write, vec![Err(no_leader()), Ok(7)]).await.unwrap(), 7);
         let error = ask(addresses, Retry::Write, vec![Err(no_leader()), Err(no_leader())]).await.unwrap_err();
@@ -404,7 +411,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_operation_that_nodes_know_by_its_id_is_sent_to_another_node() {
+    async fn an_operation_with_a_request_id_is_retried_on_another_node() {
         let addresses = vec![node().await, node().await];
         assert_eq!(ask(addresses.clone(), Retry::Once, vec![broken(), Ok(7)]).await.unwrap(), 7);
         let error = ask(addresses, Retry::Once, vec![broken(), Err(no_leader())]).await.unwrap_err();
@@ -440,7 +447,7 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn nodes_that_cannot_be_reached_are_all_named() {
-        // Port 1 of loopback: only root could listen there.
+        // Only root could listen on port 1 of loopback, so these connections fail.
         let client = Client::new(["127.0.0.1:1", "[::1]:1"]).unwrap();
         let error = client.get(GetRequest::default()).await.unwrap_err();
         let text = error.to_string();

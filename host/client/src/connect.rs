@@ -1,7 +1,7 @@
-//! Reaching nodes: which of several addresses answers, and why the others do not.
+//! Connects to nodes, and finds a responsive node among several addresses.
 //!
-//! A machine that is paused or overloaded still accepts connections, and may act later on what it was sent. So a node
-//! must answer a health check first. Until then it was sent nothing that matters, and another node can be asked.
+//! A paused or overloaded machine still accepts connections, and may execute a request much later. So a node must pass
+//! a health check before it gets a request. Until then, the client can safely try another node.
 
 use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Error as Failed};
@@ -21,23 +21,24 @@ use tonic_health::pb::health_client::HealthClient;
 
 /// How long one node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long it may take until it has answered a first time.
+/// How long a node may take to accept a connection and answer the health check.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node that has not answered by then may still do so, but the next address is tried beside it.
+/// If a node has not answered after this time, the client tries the next address in parallel.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
-/// A node that is silent for this time while it has a request is asked for a sign of life, ...
+/// The client sends an HTTP/2 ping after this time without data, while a request is open.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// ... and the connection is cut when none comes within this time.
+/// The client closes the connection if a ping is not answered within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection that was idle for this time is not used again: its node may be paused by now, and must answer a health
-/// check first.
+/// A connection that was idle for this time is not reused. Its node may have been paused since, and must pass a new
+/// health check.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// Answers up to this size are accepted: the results of a batch are not limited by tonic's 4 MiB.
+/// Size limit of a response. The results of a batch can exceed tonic's default of 4 MiB.
 pub(crate) const ANSWER_BYTES_MAX: usize = 1 << 30;
 
-/// Reads addresses as people type them. A text holds one address, or several with white space between them.
+/// Parses and normalizes node addresses from user input. Each text may hold several addresses, separated by white
+/// space.
 pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Result<Vec<String>, Failed> {
     let mut addresses = Vec::new();
     for text in texts {
@@ -54,10 +55,10 @@ pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Re
     Ok(addresses)
 }
 
-/// Connects to one node, and returns when it has answered.
+/// Connects to one node, and returns when the node has answered a health check.
 ///
 /// # Errors
-/// The reason as text. The node got no request but a health check.
+/// Returns the reason as text. The node has received no request other than the health check.
 pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel, String> {
     let answered = async {
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| innermost(&error))?;
@@ -71,7 +72,8 @@ pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel
         let channel = Channel::new(channel, credentials.bearer.clone());
         match HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await {
             Err(status) if is_connection_lost(&status) => Err(innermost(&status)),
-            // Whatever else a node says shows that it lives: one that does not serve yet says why when it is asked.
+            // Any response proves that the node is alive. A node that is not ready reports the reason on the real
+            // request.
             Ok(_) | Err(_) => Ok(channel),
         }
     };
@@ -81,7 +83,7 @@ pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel
     })
 }
 
-/// A client of the service `Kv` that accepts answers of any size.
+/// A client of the service `Kv` that accepts responses of up to 1 GiB.
 #[must_use]
 pub fn kv_client(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX)
@@ -119,12 +121,12 @@ impl Kept {
     }
 }
 
-/// The search for a node that answers. Open connections come first, then the addresses in their order.
+/// Iterates over the reachable nodes for one request. Open connections come first, then the other addresses in order.
 #[derive(Debug)]
 pub(crate) struct Search<'a> {
     open: VecDeque<(&'a str, Channel)>,
     untried: VecDeque<&'a str>,
-    /// What did not answer, or did not serve.
+    /// The failed attempts so far.
     pub(crate) tries: Vec<Attempt>,
 }
 
@@ -161,7 +163,7 @@ impl<'a> Search<'a> {
             begun.retain(|other| *other != address);
             match connected {
                 Ok(channel) => {
-                    // Those that were slower come next, should this node not serve.
+                    // If this node does not serve the request, the nodes that were still connecting are tried next.
                     begun.into_iter().rev().for_each(|slower| self.untried.push_front(slower));
                     return Some((address, channel));
                 }
@@ -171,12 +173,12 @@ impl<'a> Search<'a> {
     }
 }
 
-/// True when the transport failed: no node said this.
+/// Whether `status` comes from a transport failure, and not from a node.
 pub(crate) fn is_connection_lost(status: &Status) -> bool {
     mks_proto::detail_of(status).is_none() && (status.code() == Code::Unavailable || status.source().is_some())
 }
 
-/// True when there was no connection on which the request could have been sent.
+/// Whether the connection could not be established, so the request was never sent.
 pub(crate) fn is_unsent(status: &Status) -> bool {
     let mut at = status.source();
     while let Some(error) = at {
@@ -188,7 +190,7 @@ pub(crate) fn is_unsent(status: &Status) -> bool {
     false
 }
 
-/// The cause at the end of the chain, which says most.
+/// The message of the root cause of `error`, which is the most specific one.
 pub(crate) fn innermost(error: &dyn Error) -> String {
     let mut at = error;
     while let Some(source) = at.source() {
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_come_as_they_are_typed() {
+    fn addresses_from_user_input_are_normalized() {
         let typed = ["http://a:1/".to_owned(), " b  c:3 ".to_owned(), String::new()];
         assert_eq!(addresses(&typed).unwrap(), ["a:1", "b:7400", "c:3"]);
         for typed in [vec![String::new()], vec!["a:1".to_owned(), "b:http".to_owned()]] {

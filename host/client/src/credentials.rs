@@ -1,4 +1,4 @@
-//! How a client protects its connections, and proves who it is.
+//! The TLS settings and the bearer token of a client.
 
 use mks_tls::{ClientTls, Stream};
 use std::io;
@@ -17,7 +17,7 @@ pub struct Credentials {
     pub(crate) bearer: Bearer,
 }
 
-/// A text that can't be sent as a token.
+/// The error for a token that is not a valid header value.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("a token is one line of ASCII; copy it whole, and nothing else")]
 pub struct MalformedToken;
@@ -29,14 +29,14 @@ impl Credentials {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Sends an API token or a login token with each call. A token wins over a client certificate.
+    /// Sends an API token or a login token with each call. A token takes precedence over a client certificate.
     ///
     /// # Errors
-    /// [`MalformedToken`]
+    /// When the token is not a valid header value, for example because it has several lines.
     pub fn with_token(self, token: &str) -> Result<Self, MalformedToken> {
         let token = token.trim_start_matches('\u{feff}').trim().trim_matches('"').trim_start_matches("Bearer ");
         let mut value: AsciiMetadataValue = format!("Bearer {token}").parse().map_err(|_| MalformedToken)?;
-        // This keeps it out of debug output.
+        // Keeps the token out of debug output.
         value.set_sensitive(true);
         Ok(Self { bearer: Bearer(Some(value)), ..self })
     }

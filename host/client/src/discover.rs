@@ -1,4 +1,4 @@
-//! Learns the members and the ring of a cluster, and keeps a connection to each member.
+//! Cluster discovery: polls the members and the ring, and keeps a connection to each member.
 
 use crate::client::{Client, Retry};
 use crate::connect::connect;
@@ -14,23 +14,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How often the client asks for the members, and connects to those that it lacks.
+/// How often the client refreshes the members and the ring, and opens missing connections.
 const REFRESH_PERIOD: Duration = Duration::from_secs(3);
 /// A member that takes longer to connect is left out until the next refresh.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Connects to the cluster of these nodes, `HOST:PORT` each. The client sends requests to the owners of their keys,
-    /// and follows changes of the members until its last clone is dropped. If it can't reach an owner at the address
-    /// that the owner advertises, it asks another node.
+    /// and tracks membership changes until its last clone is dropped. If an owner is unreachable at its advertised
+    /// address, the client uses another node.
     ///
     /// # Errors
-    /// When one of the texts is no address, no node answers, or the cluster is still forming.
+    /// When an address is invalid, no node answers, or the cluster is still forming.
     pub async fn connect<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
         Self::new(nodes)?.discover().await
     }
 
-    /// Does what [`Self::connect`] does, with the addresses and credentials of this client.
+    /// Fetches the ring and connects to all members, like [`Self::connect`], with this client's addresses and
+    /// credentials.
     ///
     /// # Errors
     /// When no node answers or accepts the credentials, or the cluster is still forming.
@@ -52,7 +53,8 @@ impl Client {
 struct Discovery {
     /// The id of the cluster.
     cluster: String,
-    /// A client of the given addresses. It has no routes, so it does not keep the discovery alive.
+    /// A client of the seed addresses. It holds no receiver of the routes, so it does not keep the discovery task
+    /// alive.
     seeds: Client,
 }
 
@@ -61,7 +63,7 @@ impl Discovery {
         loop {
             sleep(REFRESH_PERIOD).await;
             let (before, mut client) = (Arc::clone(&sender.borrow()), self.seeds.clone());
-            // All given nodes may have left the cluster by now.
+            // Use the discovered nodes too, because all seed nodes may have left the cluster.
             client.routes = Some(watch::channel(Arc::clone(&before)).1);
             if let Ok(routes) = self.routes(&client, &before).await {
                 sender.send_replace(Arc::new(routes));
@@ -79,7 +81,7 @@ impl Discovery {
                 client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await?
             };
         let members = client.members().await?;
-        // Members that gossip misses are paused or cut off, unless the node that says so is in the minority itself.
+        // Skip members that gossip reports as down, unless the reporting node is itself in a minority partition.
         let is_majority = 2 * members.iter().filter(|member| member.alive).count() > members.len();
         let usable = members.iter().filter(|member| member.alive || !is_majority);
         let links = join_all(usable.map(|member| self.link(member, before))).await;

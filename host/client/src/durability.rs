@@ -1,4 +1,4 @@
-//! How safe a write is when a node acknowledges it.
+//! The durability levels of a write.
 
 use mks_proto::v1;
 
@@ -12,7 +12,7 @@ pub enum Durability {
     Sync,
 }
 
-/// The field of a request. Without a choice, the keyspace decides.
+/// Converts `choice` to the value for a request. `None` selects the keyspace's default.
 #[must_use]
 pub fn durability(choice: Option<Durability>) -> v1::Durability {
     match choice {

@@ -1,44 +1,44 @@
-//! Why a request has no answer, and what became of the change that it asked for.
+//! Client errors, and their classification: whether a retry can succeed, and whether a change may have happened.
 
 use mks_proto::v1::ErrorDetail;
 use std::fmt;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// A node that is cut off from the majority gives this reason. Others may not be.
+/// The error reason of a node that is cut off from the majority. Other nodes may still have a leader.
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
-/// Begins the reason of an attempt whose request was sent and not answered.
+/// Prefix of [`Attempt::reason`] if the request was sent and timed out.
 pub(crate) const SILENCE: &str = "no answer within";
 
-/// A node that did not serve a request.
+/// A failed attempt to send a request to one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
     /// The node's address.
     pub address: String,
-    /// Why it did not serve the request.
+    /// Why the node did not serve the request.
     pub reason: String,
-    /// What the node said, if it answered.
+    /// The node's error, if the node answered.
     pub detail: Option<Box<ErrorDetail>>,
 }
 
 impl Attempt {
-    /// Whether a node runs at the address: it refused the request, or took it and did not answer in time.
+    /// Whether a node runs at the address: it rejected the request, or accepted it and did not answer in time.
     #[must_use]
     pub fn has_found_node(&self) -> bool {
         self.detail.is_some() || self.reason.starts_with(SILENCE)
     }
 }
 
-/// Why a request has no answer.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The client was given a text that is no address of a node.
+    /// A node address is missing or invalid.
     #[error("{0}")]
     Address(String),
     /// A node refused the request, or too few replicas answered it in time.
     #[error("{}", Refusal(.0))]
     Refused(Box<ErrorDetail>),
-    /// No address led to a node that serves. Nothing was done.
+    /// No node could be reached or was able to serve the request. Nothing was changed.
     #[error("no node could serve the request:{}", Attempts(.0))]
     Unreachable(Vec<Attempt>),
     /// The connection broke after a change was sent.
@@ -48,17 +48,17 @@ pub enum Error {
         address: String,
         /// How the connection broke.
         reason: String,
-        /// What the request was to change.
+        /// What the request may have changed.
         change: Change,
     },
-    /// The node was sent a change, and gave no answer within its deadline.
+    /// A change was sent to a node, and the node did not answer within the deadline.
     #[error("{address} did not answer within {ms} ms; {}", .change.outcome(), ms = .waited.as_millis())]
     Silent {
         /// The node's address.
         address: String,
         /// How long the client waited.
         waited: Duration,
-        /// What the request was to change.
+        /// What the request may have changed.
         change: Change,
     },
 }
@@ -70,14 +70,14 @@ impl Error {
         match self {
             Self::Address(_) | Self::Unreachable(_) => false,
             Self::Lost { .. } | Self::Silent { .. } => true,
-            // An error without a reason may come from a proxy that had passed the request on.
+            // An error without a reason may come from a proxy that had already forwarded the request.
             Self::Refused(detail) => {
                 is_unfinished(detail) || matches!(self.reason(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS")
             }
         }
     }
 
-    /// Whether the same request may succeed later. Before a write is sent again, see [`Self::may_have_happened`].
+    /// Whether a retry of the request may succeed. Before retrying a write, check [`Self::may_have_happened`].
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
@@ -93,8 +93,7 @@ impl Error {
         self.reason() == "RATE_LIMITED"
     }
 
-    /// What a node said. If several nodes could not serve the request, this is what the first of them said. `None` when
-    /// no node answered.
+    /// The error that a node returned. If several nodes returned one, this is the first. `None` if no node answered.
     #[must_use]
     pub fn detail(&self) -> Option<&ErrorDetail> {
         match self {
@@ -104,7 +103,7 @@ impl Error {
         }
     }
 
-    /// The stable word with which a node named the error, such as `TIMEOUT`; see `docs/errors.md`. Empty when no node
+    /// The stable name of the node's error, such as `TIMEOUT`; `docs/errors.md` lists all names. Empty if no node
     /// answered.
     #[must_use]
     pub fn reason(&self) -> &str {
@@ -124,7 +123,7 @@ impl From<Status> for Error {
     }
 }
 
-/// What a request was to change, when its answer is missing.
+/// What a request without a response may have changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Change {
     /// Values of keys.
@@ -134,7 +133,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// What may have happened, and what to do.
+    /// The part of an error message that explains what may have happened and what to do.
     const fn outcome(self) -> &'static str {
         match self {
             Self::Data => {
@@ -163,7 +162,8 @@ impl fmt::Display for Refusal<'_> {
     }
 }
 
-/// What a node said. Statuses without details come from proxies, old nodes and tonic itself.
+/// Extracts the error details from `status`. Proxies, old nodes and tonic send none, so details are then built from the
+/// code and message.
 pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
     mks_proto::detail_of(status).unwrap_or_else(|| ErrorDetail {
         code: status.code() as u32,
@@ -172,13 +172,13 @@ pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
     })
 }
 
-/// Reasons with which a node says that it did nothing, so that another one may be asked.
+/// Whether the error guarantees that the node did nothing, so the client may try another node.
 pub(crate) fn is_elsewhere(detail: &ErrorDetail) -> bool {
     let reason = detail.reason.as_str();
     matches!(reason, "FORMING" | "NOT_ADMITTED" | "NO_OWNER" | "CLOCK_OFF" | "BUSY" | "OWNER_REFUSED" | NO_LEADER)
 }
 
-/// Reasons after which a write may be on some owners, and may be sent again with its request id.
+/// Whether the write may be stored on some replicas. The client can retry it with the same request id.
 pub(crate) fn is_unfinished(detail: &ErrorDetail) -> bool {
     matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "UNDER_WAY")
 }

@@ -1,4 +1,4 @@
-//! Reads and writes. Each is an operation of `Kv.Session`, sent through an owner's pipeline or as a call of its own.
+//! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
 use crate::client::{Client, Retry};
 use crate::connect::kv_client;
@@ -22,7 +22,8 @@ impl Client {
     /// Stores a value.
     ///
     /// # Errors
-    /// [`Error::may_have_happened`] says what state the write left.
+    /// When the write is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
+    /// stored.
     pub async fn put(&self, request: PutRequest) -> Result<WriteResponse, Error> {
         self.write(Operation::Put(request)).await
     }
@@ -30,7 +31,8 @@ impl Client {
     /// Removes a value.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When the delete is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
+    /// stored.
     pub async fn delete(&self, request: DeleteRequest) -> Result<WriteResponse, Error> {
         self.write(Operation::Delete(request)).await
     }
@@ -42,8 +44,8 @@ impl Client {
         }
     }
 
-    /// Reads a key. The answer for an absent key has no version. In a causal keyspace it has a context, and
-    /// [`Self::get_siblings`] is easier to use.
+    /// Reads a key. The response for an absent key has no version. In a causal keyspace, the response has a context,
+    /// and [`Self::get_siblings`] is easier to use.
     ///
     /// # Errors
     /// When too few replicas answered, or no node did.
@@ -57,7 +59,7 @@ impl Client {
     /// Reads all versions of a key in a causal keyspace, and the context with which a write replaces them.
     ///
     /// # Errors
-    /// See [`Self::get`].
+    /// When too few replicas answered, or no node did.
     pub async fn get_siblings(&self, request: GetRequest) -> Result<Siblings, Error> {
         self.get(request).await.map(Siblings::from)
     }
@@ -65,7 +67,7 @@ impl Client {
     /// Puts and deletes several keys. Each item has a result of its own: some can fail while others are written.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When the batch as a whole fails. [`Error::may_have_happened`] shows whether items may still be stored.
     pub async fn batch(&self, request: BatchRequest) -> Result<BatchResponse, Error> {
         match self.call(Retry::Write, Operation::Batch(request)).await? {
             Answer::Batch(results) => Ok(results),
@@ -73,11 +75,12 @@ impl Client {
         }
     }
 
-    /// Changes a value by an operation of its data type. The operation counts once, also if several nodes are asked: a
-    /// request without an id gets one.
+    /// Applies an operation of the value's data type (CRDT). The operation takes effect once, even if it is retried on
+    /// several nodes. For that, the client adds a request id if the request has none.
     ///
     /// # Errors
-    /// See [`Self::put`].
+    /// When the operation is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
+    /// stored.
     pub async fn apply(&self, mut request: ApplyRequest) -> Result<ApplyResponse, Error> {
         let options = request.options.get_or_insert_default();
         if options.request_id.is_empty() {
@@ -89,10 +92,10 @@ impl Client {
         }
     }
 
-    /// Asks the data type of a value a question. An absent key has no answer.
+    /// Runs a read-only query of the value's data type. Returns `None` if the key is absent.
     ///
     /// # Errors
-    /// See [`Self::get`].
+    /// When the query is rejected, too few replicas answered, or no node did.
     pub async fn view(&self, request: ViewRequest) -> Result<Option<ViewResponse>, Error> {
         match self.call(Retry::Read, Operation::View(request)).await? {
             Answer::Viewed(viewed) => Ok(Some(viewed)),
@@ -104,7 +107,7 @@ impl Client {
     /// Reads one page of the keys that share a partition key. [`Self::pages`] reads all of them.
     ///
     /// # Errors
-    /// See [`Self::get`].
+    /// When too few replicas answered, or no node did.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         match self.call(Retry::Read, Operation::Range(request)).await? {
             Answer::Ranged(page) => Ok(page),
@@ -181,7 +184,7 @@ fn mismatch() -> Status {
     Status::internal("the answer of the node does not match the request")
 }
 
-/// The key whose owners get the operation.
+/// The key by which the operation is routed. A batch is routed by its first key.
 fn key_of(operation: &Operation) -> Option<&Key> {
     match operation {
         Operation::Put(PutRequest { key, .. })
@@ -194,7 +197,8 @@ fn key_of(operation: &Operation) -> Option<&Key> {
     }
 }
 
-/// Adds the client's session token, and its deadline if the operation has none. Returns the deadline.
+/// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
+/// deadline.
 fn fill_options(operation: &mut Operation, default_ms: Option<u64>, token: Option<&Bytes>) -> Option<Duration> {
     let (deadline_ms, session) = match operation {
         Operation::Put(PutRequest { options, .. })
@@ -224,7 +228,7 @@ mod tests {
     use mks_proto::v1::{ReadOptions, WriteOptions};
 
     #[test]
-    fn the_deadline_of_the_client_counts_for_requests_that_have_none() {
+    fn the_default_deadline_applies_to_requests_without_a_deadline() {
         let put = |deadline_ms| {
             let options = Some(WriteOptions { w: Some(3), deadline_ms, ..WriteOptions::default() });
             Operation::Put(PutRequest { options, ..PutRequest::default() })

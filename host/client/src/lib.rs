@@ -1,7 +1,7 @@
 //! A client of my-key-store.
 //!
-//! [`Client::connect`] learns the ring. The client then sends each request to an owner of its key (token-aware
-//! routing), over one pipelined stream per node. It asks the next node where that can't apply a change twice.
+//! [`Client::connect`] fetches the ring. The client then sends each request to an owner of its key (token-aware
+//! routing), over one pipelined stream per node. It fails over to the next node if that can't apply a change twice.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), mks_client::Error> {
@@ -66,7 +66,7 @@ pub use credentials::{Bearer, Channel, Credentials, MalformedToken};
 pub use durability::{Durability, durability};
 pub use duration::duration;
 pub use error::{Attempt, Change, Error};
-/// The requests and answers.
+/// The request and response messages of the gRPC API.
 pub use mks_proto::v1;
 pub use mks_tls::{ClientTls, Identity};
 pub use request::{Siblings, delete_request, get_request, key, put_request};

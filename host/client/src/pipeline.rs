@@ -1,4 +1,5 @@
-//! One `Kv.Session` stream that all requests to a node share. It costs the node several times less than single calls.
+//! Pipelines requests to a node over one shared `Kv.Session` stream. That costs the node several times less than unary
+//! calls.
 
 use crate::connect::{innermost, kv_client};
 use crate::credentials::Channel;
@@ -10,16 +11,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-/// The largest operation of a pipeline. A larger one would delay the others, so it gets a call of its own.
+/// Size limit of a pipelined operation. A larger operation would delay the others, so it is sent as a unary call.
 pub(crate) const OPERATION_BYTES_MAX: usize = 16 << 10;
-/// Operations of one message.
+/// Maximum number of operations in one stream message.
 const OPERATIONS_MAX: usize = 64;
-/// Operations without an answer. Further callers wait.
+/// Maximum number of operations in flight. Further callers wait.
 const WINDOW: usize = 1_024;
 
 type Caller = oneshot::Sender<Result<SessionResult, Status>>;
 
-/// The stream ends when the last clone is dropped.
+/// A handle to the session stream of one node. The stream ends when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct Pipeline(mpsc::Sender<(Operation, Caller)>);
 
@@ -45,7 +46,8 @@ impl Pipeline {
     }
 }
 
-/// Callers whose operations were sent. However the stream ends, each gets an error: silence would mean "not sent".
+/// The callers whose operations are in flight. On drop, each gets an error, because a closed channel would mean "not
+/// sent".
 struct Sent {
     callers: HashMap<u64, Caller>,
     ended: String,

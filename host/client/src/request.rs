@@ -1,9 +1,9 @@
-//! Requests in one line, and answers in a form that is easy to use.
+//! Helpers that build common requests and simplify responses.
 
 use bytes::Bytes;
 use mks_proto::v1::{DeleteRequest, GetRequest, GetResponse, Key, PutRequest, Version};
 
-/// Names a key. An empty keyspace is the one with the name `default`.
+/// Builds a key without a sort key. An empty `keyspace` means the keyspace `default`.
 #[must_use]
 pub fn key(keyspace: &str, partition_key: impl Into<Bytes>) -> Key {
     Key { keyspace: keyspace.to_owned(), partition_key: partition_key.into(), sort_key: Bytes::new() }
@@ -32,7 +32,8 @@ pub fn delete_request(key: Key) -> DeleteRequest {
 pub struct Siblings {
     /// The concurrent versions. There are none for an absent key.
     pub versions: Vec<Version>,
-    /// Stands for these versions: a write with this context replaces them, and no others. An absent key has one too.
+    /// The causal context of these versions. A write with this context replaces exactly them. An absent key has a
+    /// context too.
     pub context: Bytes,
 }
 

@@ -1,23 +1,24 @@
-//! Ids by which nodes recognise a request that is sent again.
+//! Generates request ids, by which nodes deduplicate retries.
 
 use bytes::Bytes;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A new request id: a `UUIDv7` (RFC 9562). Its time tells replicas which of them can know the request.
+/// Returns a new request id, a `UUIDv7` (RFC 9562). A replica uses its timestamp to decide whether it could have seen
+/// the request before.
 #[must_use]
 pub fn request_id() -> Bytes {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Bytes::copy_from_slice(&uuid(since.as_millis(), random()).to_be_bytes())
 }
 
-/// The standard library seeds each of its hashers with random bits.
+/// Returns 128 random bits, taken from the random seeds of the standard library's hashers.
 fn random() -> u128 {
     let half = || u128::from(RandomState::new().build_hasher().finish());
     half() << 64 | half()
 }
 
-/// 48 bits of Unix milliseconds, then random bits but for version and variant.
+/// Builds a `UUIDv7`: 48 bits of Unix milliseconds, then random bits except for the version and the variant.
 const fn uuid(unix_ms: u128, random: u128) -> u128 {
     let (version, variant) = (7 << 76, 2 << 62);
     let random = random & ((1 << 80) - 1) & !(0xF << 76) & !(3 << 62);

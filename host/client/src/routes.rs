@@ -1,4 +1,5 @@
-//! Which nodes own a key, and the connections to them. Outdated routes cost one hop: any node serves any key.
+//! Token-aware routing: maps a key to its owners and their connections. Any node serves any key, so a stale route only
+//! costs one hop.
 
 use crate::credentials::Channel;
 use crate::pipeline::Pipeline;
@@ -6,18 +7,18 @@ use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The cluster at one moment.
+/// A snapshot of the ring, the keyspaces and the connections to the members.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    /// The addresses that the client was given, and those of all links.
+    /// The seed addresses, followed by those of all other connected members.
     pub(crate) addresses: Vec<String>,
     pub(crate) ring: RingResponse,
     pub(crate) keyspaces: HashMap<String, Placement>,
-    /// By node id.
+    /// The open connections, by node id.
     pub(crate) links: HashMap<u64, Link>,
 }
 
-/// What places the keys of a keyspace.
+/// The settings of a keyspace that determine the owners of a key: its id, which seeds the hash, and N.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Placement {
     pub(crate) id: u32,
@@ -33,7 +34,7 @@ pub(crate) struct Link {
 }
 
 impl Routes {
-    /// The connected owners of a key. Their order is fixed, so a retry meets the node that knows its request id.
+    /// The connected owners of a key. Their order is fixed, so a retry reaches the node that has seen its request id.
     pub(crate) fn owners(&self, key: &Key) -> Vec<&Link> {
         let links = self.owner_ids(key).into_iter().flatten().filter_map(|owner| self.links.get(owner));
         links.filter(|link| link.pipeline.is_open()).collect()
@@ -56,7 +57,7 @@ mod tests {
     use crate::request::key;
     use mks_proto::v1::RingRange;
 
-    /// `mks_logic::id` pins the same key to partition 189.
+    /// A test in `mks_logic::id` asserts that the same key is in partition 189.
     #[test]
     fn a_key_has_the_owners_of_its_partition_and_the_next_ones_after_a_cutover() {
         let range =

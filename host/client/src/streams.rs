@@ -1,4 +1,4 @@
-//! Ranges, scans and watches. A token leads from one part to the next, so another node continues if one fails.
+//! Paged ranges, scans and watches. Each response has a continuation token, so another node can resume after a failure.
 
 use crate::client::{Client, Retry};
 use crate::connect::{innermost, kv_client};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tonic::{Response, Status, Streaming};
 
-/// How long a broken stream is opened again, and the pause between two attempts.
+/// How long the client tries to reopen a broken stream, and the pause between two attempts.
 const PATIENCE: Duration = Duration::from_secs(60);
 const AGAIN: Duration = Duration::from_millis(200);
 
@@ -23,15 +23,15 @@ impl Client {
         Pages { client: self.clone(), request, ended: false }
     }
 
-    /// Reads a keyspace, or a segment of it. A deadline in the request's options is for each part.
+    /// Reads a keyspace, or a segment of it. A deadline in the request's options applies to each part.
     #[must_use]
     pub fn scan(&self, request: ScanRequest) -> Scan {
         let deadline_ms = request.options.as_ref().and_then(|options| options.deadline_ms);
         Scan { stream: Resuming::new(self, deadline_ms.map(Duration::from_millis)), request, ended: false }
     }
 
-    /// Follows changes. The watch begins with the first call of [`Watch::next`], and sees every write that begins
-    /// after a message with `live`.
+    /// Watches keys for changes. The watch starts with the first call of [`Watch::next`]. It reports every write that
+    /// starts after a message with `live` set.
     #[must_use]
     pub fn watch(&self, request: WatchRequest) -> Watch {
         Watch { stream: Resuming::new(self, None), request }
@@ -50,7 +50,7 @@ impl Pages {
     /// The next page; `None` after the last one.
     ///
     /// # Errors
-    /// See [`Client::range`]. Another call asks for the same page again.
+    /// When too few replicas answered, or no node did. The next call requests the same page again.
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, Error> {
         if self.ended {
             return Ok(None);
@@ -61,7 +61,7 @@ impl Pages {
     }
 }
 
-/// A scan under way.
+/// A running scan, which resumes on another node after a failure.
 #[derive(Debug)]
 pub struct Scan {
     stream: Resuming<ScanResponse>,
@@ -70,11 +70,11 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// The next part; `None`: everything was read, or as much as was asked for.
+    /// Returns the next part, or `None` after the end of the scan or its limit.
     ///
     /// # Errors
-    /// When a node refuses the scan, or no node can continue it within its deadline, or else for a minute.
-    /// [`Self::token`] says where it was.
+    /// When a node rejects the scan, or no node can resume it within its deadline (one minute without a deadline).
+    /// [`Self::token`] returns the position.
     pub async fn next(&mut self) -> Result<Option<ScanResponse>, Error> {
         if self.ended {
             return Ok(None);
@@ -89,14 +89,14 @@ impl Scan {
         Ok(Some(part))
     }
 
-    /// Where the scan goes on: for [`ScanRequest::next`] of a later one. Empty at the beginning and at the end.
+    /// The continuation token, for [`ScanRequest::next`] of a later scan. Empty at the start and at the end.
     #[must_use]
     pub const fn token(&self) -> &Bytes {
         &self.request.next
     }
 }
 
-/// A watch under way.
+/// A running watch, which resumes on another node after a failure.
 #[derive(Debug)]
 pub struct Watch {
     stream: Resuming<WatchResponse>,
@@ -117,7 +117,8 @@ impl Watch {
     }
 }
 
-/// A server stream that is opened again when it breaks. Only a message can say that it is complete.
+/// A server stream that is reopened when it breaks. An end of the stream counts as a break, because only a message can
+/// mark completion.
 #[derive(Debug)]
 struct Resuming<T> {
     client: Client,
@@ -159,7 +160,8 @@ impl<T> Resuming<T> {
         self.deadline.is_some() && is_quorum_missed(error)
     }
 
-    /// Opens the stream at the first node that sends a message: a node that is cut off accepts it, and then fails.
+    /// Opens the stream at the first node that sends a message. A partitioned node accepts the stream and fails only
+    /// afterwards.
     async fn begin<F>(&mut self, call: impl Fn(KvClient<Channel>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
@@ -201,7 +203,7 @@ async fn receive<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
 }
 
 fn broken(address: &str, status: Status) -> Error {
-    // Nodes give each error a reason. One without it comes from the connection, such as half a message.
+    // Every error from a node has details. An error without them comes from the transport, such as a truncated message.
     if mks_proto::detail_of(&status).is_some() {
         return status.into();
     }

@@ -1,9 +1,9 @@
-//! What to do about the mode or the owner of a key file.
+//! Advice for error messages about the permissions or the owner of a key file.
 
 use std::io;
 use std::path::Path;
 
-/// The files of a Secret can't be changed.
+/// The advice for Kubernetes, where `chmod` does not work on the files of a Secret.
 const IN_A_POD: &str = "for a Secret, set `defaultMode: 0440` on its volume, and `securityContext.fsGroup` on the pod";
 
 fn is_in_a_pod() -> bool {

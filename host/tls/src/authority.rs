@@ -14,17 +14,15 @@ use x509_parser::parse_x509_certificate;
 /// A certificate is valid from this long before its creation, for machines whose clocks are behind.
 const CLOCK_SLACK: Duration = Duration::from_secs(3_600);
 
-/// When a certificate is valid.
+/// The validity period of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct Validity {
-    /// The first moment.
     pub from: SystemTime,
-    /// The last moment.
     pub until: SystemTime,
 }
 
 impl Validity {
-    /// From now on, for this time.
+    /// A period that ends `lifetime` from now. It starts an hour ago, to allow for clock skew.
     #[must_use]
     pub fn lasting(lifetime: Duration) -> Self {
         let now = SystemTime::now();
@@ -35,9 +33,7 @@ impl Validity {
 /// A new certificate and its private key, in PEM form.
 #[expect(missing_debug_implementations, reason = "it holds a private key")]
 pub struct Issued {
-    /// The certificate.
     pub cert: String,
-    /// The private key.
     pub key: String,
 }
 
@@ -49,7 +45,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Creates the files of a new CA.
+    /// Creates the self-signed certificate and the private key of a new CA.
     ///
     /// # Errors
     /// When the system has no random bytes.
@@ -58,10 +54,10 @@ impl Authority {
         Ok(Issued { cert: self_signed(&key, validity)?, key: key.serialize_pem() })
     }
 
-    /// Opens a CA that [`Self::create`] has made, also an expired one.
+    /// Loads a CA that [`Self::create`] has created, even if it has expired.
     ///
     /// # Errors
-    /// When its files can't be read, or don't belong together.
+    /// When the files can't be read, or the key does not match the certificate.
     pub fn open(files: &Identity) -> Result<Self, Error> {
         let (der, certificate) = read_chain(&files.cert)?.swap_remove(0);
         let key = KeyPair::try_from(&read_key(&files.key)?)?;
@@ -74,7 +70,7 @@ impl Authority {
         Ok(Self { issuer: Issuer::from_ca_cert_der(&der, key)?, der: der.to_vec() })
     }
 
-    /// A certificate of this CA with the same name and key, so all that it has signed stays valid.
+    /// Renews the CA's own certificate with the same name and key, so the certificates that it has signed stay valid.
     ///
     /// # Errors
     /// When the system has no random bytes.
@@ -91,10 +87,10 @@ impl Authority {
         Ok(Issued { cert: self.sign(name, hosts, &key, validity)?, key: key.serialize_pem() })
     }
 
-    /// A certificate with the name, hosts and key of the one in this file.
+    /// Renews the certificate in the file `path`, with the same name, hosts and key.
     ///
     /// # Errors
-    /// When this CA has not signed that one.
+    /// When this CA has not signed that certificate.
     pub fn renew(&self, path: &Path, validity: Validity) -> Result<String, Error> {
         let (der, Certificate { name, hosts, .. }) = read_chain(path)?.swap_remove(0);
         let (Some(name), Some(key)) = (name, self.signed_key(&der)) else {
@@ -124,7 +120,7 @@ impl Authority {
     }
 }
 
-/// Two CAs need different names while a cluster changes from one to the other.
+/// The CA's name includes its key id, because the old and the new CA need different names during a CA rotation.
 fn common_name(key: &KeyPair) -> String {
     format!("my-key-store CA {:.8}", KeyId::of(&key.subject_public_key_info()).to_string())
 }

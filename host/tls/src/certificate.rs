@@ -1,4 +1,4 @@
-//! What a certificate says about its holder.
+//! Parses X.509 certificates: the holder, key fingerprint, hosts and validity period.
 
 use crate::error::{expired, not_yet_valid};
 use rustls::pki_types::UnixTime;
@@ -10,9 +10,7 @@ use x509_parser::extensions::GeneralName;
 /// The holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Name {
-    /// The node with this id.
     Node(u64),
-    /// The user with this name.
     User(String),
 }
 
@@ -69,25 +67,25 @@ impl FromStr for KeyId {
     }
 }
 
-/// The facts of an X.509 certificate.
+/// The fields of an X.509 certificate that nodes and clients use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// `None` if it names no node or user, or more than one.
+    /// The holder. `None` if the certificate names no node or user, or more than one.
     pub name: Option<Name>,
-    /// The common name (CN) of its subject.
+    /// The common name (CN) of the subject.
     pub common_name: String,
-    /// Its public key.
+    /// The fingerprint of the public key.
     pub key: KeyId,
-    /// The DNS names and IP addresses for which clients accept it.
+    /// The DNS names and IP addresses that the certificate is valid for.
     pub hosts: Vec<String>,
-    /// Unix seconds.
+    /// Start of the validity period, Unix seconds.
     pub not_before_s: u64,
-    /// Unix seconds.
+    /// End of the validity period, Unix seconds.
     pub not_after_s: u64,
 }
 
 impl Certificate {
-    /// Reads a certificate in DER form. It verifies nothing.
+    /// Parses a certificate in DER form, without verifying it.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
         let (mut names, mut hosts) = (Vec::new(), Vec::new());
@@ -110,13 +108,13 @@ impl Certificate {
         })
     }
 
-    /// Its holder, for messages.
+    /// The holder's name for messages: the node or user, or else the common name.
     #[must_use]
     pub fn holder(&self) -> String {
         self.name.as_ref().map_or_else(|| format!("{:?}", self.common_name), Name::to_string)
     }
 
-    /// Why it is not valid at this time, as the rest of a sentence about it.
+    /// Checks that the certificate is valid now. The error text continues a sentence whose subject is the certificate.
     pub(crate) fn check_time(&self) -> Result<(), String> {
         match UnixTime::now().as_secs() {
             now if now < self.not_before_s => Err(not_yet_valid(self.not_before_s)),

@@ -1,4 +1,4 @@
-//! The side of a gRPC connection that begins the handshake.
+//! The client side of TLS for gRPC connections.
 
 use crate::error::{Error, explain_connect};
 use crate::pem::{Identity, Roots, provider};
@@ -43,7 +43,7 @@ impl ClientTls {
     /// Connects to the client port at `HOST:PORT`.
     ///
     /// # Errors
-    /// Why the connection or the handshake failed.
+    /// When the connection or the handshake fails.
     pub async fn connect(&self, address: &str) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

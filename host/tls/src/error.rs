@@ -1,4 +1,4 @@
-//! Why a file can't be used, and why a handshake failed: each with the way out.
+//! Errors of certificate files and TLS handshakes. Each message includes a remedy.
 
 use mks_proto::moment;
 use rustls::pki_types::UnixTime;
@@ -7,7 +7,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What the cryptography library can sign and verify.
+/// Advice that lists the key types which the cryptography library supports.
 pub(crate) const KEY_KINDS: &str = "Use ECDSA with P-256 or P-384 (not P-521), Ed25519, or RSA with 2048 to 4096 bits";
 
 /// Why certificates can't be loaded or issued.
@@ -16,9 +16,8 @@ pub enum Error {
     /// A certificate or key file can't be used.
     #[error("{} {problem}", .path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// What is wrong with the file, and how to fix it.
         problem: String,
     },
     /// A name is not allowed in a certificate, or the system has no random bytes.
@@ -58,7 +57,7 @@ fn utc(seconds: u64) -> String {
     format!("{} UTC", moment(seconds * 1_000))
 }
 
-/// What is wrong with a certificate, as the rest of a sentence about it.
+/// Describes why rustls rejected a certificate. The text continues a sentence whose subject is the certificate.
 pub(crate) fn problem(error: &rustls::Error) -> String {
     let rustls::Error::InvalidCertificate(error) = error else { return format!("is not accepted: {error}") };
     match error {
@@ -80,7 +79,7 @@ pub(crate) fn problem(error: &rustls::Error) -> String {
     }
 }
 
-/// Replaces an error of rustls with one that names the way out.
+/// Replaces a known rustls error with a message that includes a remedy.
 pub(crate) fn explain(error: io::Error) -> io::Error {
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref()) else { return error };
     let message = match cause {
@@ -102,7 +101,7 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
-/// As [`explain`], for the side that begins a handshake.
+/// Explains a handshake error on the client side. A connection that the server closed suggests a server without TLS.
 pub(crate) fn explain_connect(error: io::Error) -> io::Error {
     if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
         let message = "it closed the connection in the TLS handshake; its configuration may have no [tls] section";

@@ -36,7 +36,7 @@ pub enum Port {
 pub struct NodeTls {
     /// The node's certificate.
     pub certificate: Certificate,
-    /// When the first of the CAs expires, Unix seconds.
+    /// The earliest expiry of any trusted CA, Unix seconds.
     pub ca_not_after_s: u64,
     /// A trusted CA that has signed an intermediate CA of this cluster, and may have signed those of others.
     pub shared_ca: Option<String>,
@@ -47,7 +47,7 @@ pub struct NodeTls {
 }
 
 impl NodeTls {
-    /// Loads the files, and checks them as another node would.
+    /// Loads the node's certificate, key and CAs, and verifies the certificate as another node would.
     ///
     /// # Errors
     /// When a file can't be used, or the certificate is not that of this node.
@@ -87,10 +87,11 @@ impl NodeTls {
         })
     }
 
-    /// Answers a handshake.
+    /// Runs the server side of a handshake on `port`.
     ///
     /// # Errors
-    /// Why it failed, with the socket: the other side can only read the alert while that stays open.
+    /// Returns the error together with the socket, because the client can read the TLS alert only while the socket is
+    /// open.
     pub async fn accept(&self, port: Port, socket: TcpStream) -> Result<Stream, (io::Error, TcpStream)> {
         let config = match port {
             Port::Client => &self.client,
@@ -104,7 +105,7 @@ impl NodeTls {
     /// Connects to the peer port of the node `expected`, or of any node.
     ///
     /// # Errors
-    /// Why the connection or the handshake failed; also when the certificate is that of another holder.
+    /// When the connection or the handshake fails, or the certificate belongs to another holder.
     pub async fn connect(&self, address: &str, expected: Option<u64>) -> io::Result<Stream> {
         let stream = handshake(Arc::clone(&self.outgoing), any_host(), address).await?;
         let certificate = stream.certificate().ok_or_else(|| io::Error::other("its certificate can't be read"))?;
@@ -132,7 +133,8 @@ fn any_host() -> ServerName<'static> {
     Ipv4Addr::UNSPECIFIED.into()
 }
 
-/// Verifies everything but the host name: [`NodeTls::connect`] compares the node id. So a node can change its address.
+/// Verifies a node's certificate chain but not its host name, so a node can change its address. [`NodeTls::connect`]
+/// checks the node id instead.
 #[derive(Debug)]
 struct ChainVerifier {
     roots: Arc<RootCertStore>,

@@ -15,10 +15,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A bundle of all public CAs has about 220 KiB.
+/// Size limit of a PEM file. For comparison, a bundle of all public CAs has about 220 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Of the cipher suites, the one that costs least CPU comes first.
+/// The `ring` crypto provider, with AES-128-GCM as the preferred cipher suite because it costs the least CPU.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "ring has no post-quantum key exchange, but aws-lc takes minutes longer to build")]
     let mut provider = ring::default_provider();
@@ -72,13 +72,14 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
 /// Certificate authorities that are valid now.
 pub(crate) struct Roots {
     pub(crate) store: Arc<RootCertStore>,
-    /// When the first of them expires, Unix seconds.
+    /// The earliest expiry of any of these CAs, Unix seconds.
     pub(crate) not_after_s: u64,
     certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Roots {
-    /// rustls ignores the dates of a CA and other libraries do not. So this leaves out those that are not valid now.
+    /// Reads the CAs in `path`, and skips those that are not valid now. Other TLS libraries check a CA's dates, but
+    /// rustls does not.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
         let (mut store, mut not_after_s, mut problem) = (RootCertStore::empty(), u64::MAX, String::new());
         let mut certificates = Vec::new();
@@ -96,7 +97,8 @@ impl Roots {
         Ok(Self { store: Arc::new(store), not_after_s, certificates })
     }
 
-    /// The name of one of these CAs that has signed an intermediate CA. All that it has signed are trusted alike.
+    /// Returns the name of a trusted CA that has signed an intermediate CA. All other intermediates of that CA are then
+    /// trusted too.
     pub(crate) fn above(&self, intermediates: &[CertificateDer<'static>]) -> Option<String> {
         let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, parsed)| parsed);
         let trusted: Vec<_> = self.certificates.iter().filter_map(|der| parse(der.as_ref())).collect();
@@ -107,12 +109,12 @@ impl Roots {
     }
 }
 
-/// The files with which a node or a user proves its name.
+/// The certificate and key files with which a node or a user authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The certificate, followed by those of intermediate CAs.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of the certificate.
     pub key: PathBuf,
 }
 

@@ -24,7 +24,7 @@ enum Transport {
 /// An open connection.
 pub struct Stream {
     transport: Transport,
-    /// See [`Self::end_when`].
+    /// Reads fail after this future has completed. Set by [`Self::end_when`].
     end: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
@@ -68,7 +68,7 @@ impl Stream {
         Certificate::parse(stream.get_ref().1.peer_certificates()?.first()?)
     }
 
-    /// Lets all reads fail once `revoked` has returned. That ends the connection, whichever library owns it.
+    /// Makes all reads fail after `revoked` has completed. That closes the connection, whichever library owns it.
     pub fn end_when(&mut self, revoked: impl Future<Output = ()> + Send + Sync + 'static) {
         self.end = Some(Box::pin(revoked));
     }
@@ -84,13 +84,13 @@ impl Stream {
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.end.as_mut().is_some_and(|end| end.as_mut().poll(cx).is_ready()) {
-            // A future that has returned must not be polled again.
+            // A completed future must not be polled again, so replace it with one that is ready at once.
             self.end_when(async {});
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, "its certificate is revoked")));
         }
         match &mut self.transport {
             Transport::Plain(socket) => Pin::new(socket).poll_read(cx, buf),
-            // In TLS 1.3 a client learns with its first read that its certificate was refused.
+            // In TLS 1.3, the rejection of a client certificate only arrives with the client's first read.
             Transport::Tls(stream) => Pin::new(stream).poll_read(cx, buf).map_err(explain),
         }
     }

@@ -1,4 +1,4 @@
-//! Real handshakes on loopback, and files as people save them.
+//! Tests real TLS handshakes on loopback, and the loading of edited or damaged PEM files.
 #![allow(clippy::unwrap_used, reason = "a test that fails here shows the error")]
 
 use mks_tls::{Authority, ClientTls, Identity, Issued, Name, NodeTls, Port, Stream, Validity, read_certificates};
@@ -45,7 +45,7 @@ impl Ca {
     }
 }
 
-/// What the server knows of the client, or the error of the side that has refused.
+/// Runs a handshake. Returns the client's identity as the server sees it, or the error of the side that failed.
 async fn meet(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> io::Result<Stream>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -114,7 +114,7 @@ fn files_load_as_editors_save_them_and_damaged_ones_are_named() {
     }
 }
 
-/// A CA or a node, signed by `issuer` or by itself.
+/// Creates a certificate for a CA or a node. It is signed by `issuer`, or self-signed without one.
 fn signed(name: &str, issuer: Option<&rcgen::Issuer<'_, KeyPair>>) -> (Issued, rcgen::Issuer<'static, KeyPair>) {
     let (mut params, key) = (rcgen::CertificateParams::default(), KeyPair::generate().unwrap());
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
@@ -156,7 +156,7 @@ async fn a_root_above_the_ca_of_the_cluster_admits_other_clusters_and_is_named()
 fn a_key_of_an_unsupported_kind_is_refused_with_the_kinds_that_work() {
     let ca = Ca::new();
     let files = ca.issue(&Name::Node(1), "a.test");
-    // The head of a PKCS #8 key with the curve P-521.
+    // The start of a PKCS #8 key on the curve P-521.
     let key = "MBcCAQAwEAYHKoZIzj0CAQYFK4EEACMEAA==";
     fs::write(&files.key, format!("-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n")).unwrap();
     let error = NodeTls::load(1, &files, &ca.file).unwrap_err().to_string();
