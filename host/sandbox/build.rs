@@ -1,8 +1,7 @@
-//! Builds the plugins that are part of every node for `wasm32-unknown-unknown` and turns them into components.
+//! Compiles the built-in plugins for `wasm32-unknown-unknown` and encodes them as components.
 //!
-//! A nested cargo does it, with a target directory of its own, so that it neither waits for the outer one nor shares
-//! its flags. The components land in `OUT_DIR`, from where the library embeds them; no binary is kept in the
-//! repository.
+//! A nested cargo build uses its own target directory, so it neither waits for the outer build nor shares its flags.
+//! The components are written to `OUT_DIR`, and the library embeds them. The repository contains no binaries.
 
 use anyhow::{Context, Result, ensure};
 use std::fmt::Write as _;
@@ -16,19 +15,19 @@ use wit_component::ComponentEncoder;
 #[path = "src/toolchain.rs"]
 mod toolchain;
 
-/// The built-in resolvers: directories below `plugins`, and what they call themselves. The first one is the default.
+/// The built-in resolvers, as (directory in `plugins`, plugin name). The first resolver is the default.
 const RESOLVERS: [(&str, &str); 4] = [
     ("lww", "lww"),
     ("first-write-wins", "first-write-wins"),
     ("longest", "longest"),
     ("keep-siblings", "keep-siblings"),
 ];
-/// The built-in storage adapters, the same way.
+/// The built-in storage adapters, as (directory, plugin name).
 const ADAPTERS: [(&str, &str); 4] =
     [("fjall-adapter", "fjall"), ("rocksdb-adapter", "rocksdb"), ("compress", "compress"), ("encrypt", "encrypt")];
-/// The built-in storage engines, the same way.
+/// The built-in storage engines, as (directory, plugin name).
 const ENGINES: [(&str, &str); 1] = [("bitcask", "bitcask")];
-/// The built-in data types, the same way.
+/// The built-in data types, as (directory, plugin name).
 const DATA_TYPES: [(&str, &str); 6] = [
     ("g-counter", "g-counter"),
     ("hyperloglog", "hyperloglog"),
@@ -37,14 +36,14 @@ const DATA_TYPES: [(&str, &str); 6] = [
     ("or-set", "or-set"),
     ("pn-counter", "pn-counter"),
 ];
-/// The built-in resolvers that merge siblings for readers, the same way.
+/// The built-in resolvers that merge siblings at read time, as (directory, plugin name).
 const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];
-/// What else of the repository the components are made from.
+/// The inputs of the plugin build outside `plugins`. A change to any of them triggers a rebuild.
 const SOURCES: [&str; 4] = ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src"];
 
 fn main() -> Result<()> {
     let room = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);
-    let root = room.ancestors().nth(2).context("host/sandbox lies two levels below the root")?.to_path_buf();
+    let root = room.ancestors().nth(2).context("host/sandbox is two levels below the root")?.to_path_buf();
     let out = PathBuf::from(env::var_os("OUT_DIR").context("cargo sets OUT_DIR")?);
     for source in SOURCES {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
@@ -79,16 +78,16 @@ fn main() -> Result<()> {
         let rows: Vec<String> = plugins.iter().map(|(_, name)| format!("builtin!({name:?})")).collect();
         writeln!(tables, "pub(crate) const {table}: &[Builtin] = &[{}];", rows.join(", "))?;
     }
-    fs::write(out.join("builtin.rs"), tables).context("cannot write the tables of what is built in")
+    fs::write(out.join("builtin.rs"), tables).context("cannot write the tables of built-in plugins")
 }
 
-/// Directory and name of all that is built.
+/// The directory and the name of every built-in plugin.
 fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// The target directory of the plugins, for all profiles of the outer build. Clones share it only where that saves a
-/// build of the standard library.
+/// The target directory of the plugins, shared by all profiles of the outer build. Clones of the repository share the
+/// directory only if that avoids rebuilding the standard library.
 fn guests_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
     let guests = out.ancestors().nth(4).unwrap_or(out).join("guests");
@@ -103,7 +102,7 @@ fn compile(cargo: &mut Command) -> Result<()> {
         cargo.arg(format!("--package=mks-plugin-{directory}"));
     }
     let status = cargo.status().context("cannot run cargo")?;
-    ensure!(status.success(), "building the plugins failed ({status}); the compiler's words are above");
+    ensure!(status.success(), "building the plugins failed ({status}); see the compiler output above");
     Ok(())
 }
 

@@ -1,6 +1,6 @@
-//! What an adapter costs a put of 1 KiB, alone and in groups, beside the same code compiled for this machine.
+//! Benchmarks value adapters on 1 KiB values, singly and in batches, against the same code compiled natively.
 //!
-//! Promise: at most 1.5 us per value beyond the work itself, in groups of 64.
+//! Target: at most 1.5 us of sandbox overhead per value, in batches of 64.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use mks_guest_sdk::value_adapter::{Opened, ValueAdapter};
@@ -13,7 +13,7 @@ use std::hint::black_box;
 const VALUE_BYTES: usize = 1_024;
 const SECRET: [u8; 32] = [7; 32];
 
-/// Text of few words, as values often are: it gets about half as long.
+/// Generates text values with a small vocabulary, like typical data. They compress to about half their size.
 fn rows(count: usize) -> Rows {
     const WORDS: [&str; 16] = [
         "name", "address", "street", "\": \"", "\", \"", "item", "price", "12.50", "city", "customer", "2026", "order",
@@ -70,7 +70,7 @@ fn pack<A: ValueAdapter>(c: &mut Criterion, sandbox: &Sandbox, name: &'static st
     group.finish();
 }
 
-/// The way into the sandbox and back, for values that are left as they are.
+/// Measures the cost of crossing the sandbox boundary, with an adapter that leaves the values uncompressed.
 fn cross(c: &mut Criterion, sandbox: &Sandbox) {
     let options = vec![("from".into(), "1 MiB".into())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };

@@ -1,9 +1,10 @@
-//! What a conflict costs in the sandbox, beside the same rule in native code, and what it costs to have the component
-//! there.
+//! Benchmarks conflict resolution in the sandbox against the same rule in native code, and the time to load a plugin.
 //!
-//! Promise: at most 150 ns per conflict in a batch of 64, at most 1 us alone. Uploaded code gets a fresh instance for
-//! every batch: at most 150 ns per conflict in a batch of 100, at most 10 us alone. From the cache it is there within
-//! 1 ms.
+//! Targets:
+//! - Built-in resolver: at most 150 ns per conflict in a batch of 64, and 1 us for a single conflict.
+//! - Uploaded resolver, with a fresh instance per batch: at most 150 ns per conflict in a batch of 100, and 10 us for a
+//!   single conflict.
+//! - Loading a plugin from the cache: at most 1 ms.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use mks_logic::id::{Dot, Incarnation, NodeId};
@@ -12,7 +13,7 @@ use mks_sandbox::{Sandbox, SandboxOptions};
 use std::hint::black_box;
 
 const LWW: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lww.wasm"));
-/// A custom section without a meaning: the same code under another hash is not the one that is part of every node.
+/// An empty custom section. Appending it changes the content hash, so the sandbox treats the plugin as uploaded.
 const MARK: &[u8] = b"\x00\x05\x04mine";
 
 /// `count` conflicts of two versions each.
@@ -28,7 +29,7 @@ fn conflicts(count: u64) -> Columns {
     columns
 }
 
-/// Last write wins over the same columns.
+/// A native implementation of last write wins, as the baseline.
 fn native(conflicts: &Columns) -> Vec<Verdict> {
     let settle = |i: usize| {
         let rows = conflicts.rows(i);

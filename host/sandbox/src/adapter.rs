@@ -1,5 +1,7 @@
-//! Storage adapters: components that turn the operator's options into a plan for a native engine, and say what they
-//! want to see of what passes.
+//! Loads storage adapters and validates their plans.
+//!
+//! An adapter turns the operator's options into a plan for a native storage engine. The adapter also declares whether
+//! it intercepts keys and values.
 
 use crate::bindings::storage_adapter::adapter as wit;
 use crate::builtin;
@@ -17,25 +19,24 @@ use wasmtime::component::InstancePre;
 
 /// The interface that makes a component a storage adapter.
 pub(crate) const INTERFACE: ContractInterface = ContractInterface("my-key-store:storage-adapter/adapter@0.1.1");
-/// Memtables that are full at the same time, at most, by the contract.
+/// The maximum number of memtables that are full at the same time, as stated in the WIT contract.
 const MEMTABLES_FULL_MAX: u64 = 7;
-/// Threads that a plan may ask for.
+/// The allowed number of worker threads in a plan.
 const WORKERS: std::ops::RangeInclusive<u32> = 2..=64;
 
-/// An adapter that has read its options.
+/// A storage adapter that has accepted its options.
 #[derive(Clone, Debug)]
 pub struct OpenedAdapter {
-    /// Who it is.
     pub info: AdapterInfo,
-    /// The engine that it names, if it does.
+    /// The plan for a native storage engine, if the adapter selects an engine.
     pub plan: Option<StoragePlan>,
-    /// Itself, if it sees values.
+    /// Set if the adapter intercepts values.
     pub values: Option<Arc<ValueAdapter>>,
-    /// Itself, if it is an engine and no adapter at all.
+    /// Set if the plugin is a storage engine rather than an adapter.
     pub engine: Option<Arc<StorageEngine>>,
 }
 
-/// Who an adapter is, without asking it for a plan.
+/// Returns an adapter's name and version without requesting a plan.
 pub(crate) fn info(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<AdapterInfo, SandboxError> {
     let (_, _, about) = describe(adapters, name, &linked(adapters, name, loaded)?)?;
     Ok(AdapterInfo { name: about.info.name, version: about.info.version })
@@ -46,7 +47,7 @@ fn linked(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<Instanc
     linked.map_err(|error| adapters.loader.wrong_world(name, &loaded.component, INTERFACE, &error))
 }
 
-/// An instance of an adapter that has said who it is.
+/// Instantiates an adapter, calls `describe`, and validates the returned name and version.
 fn describe(
     Adapters { engine, loader, deadline, .. }: Adapters<'_>,
     name: &str,
@@ -68,7 +69,7 @@ fn ended(deadline: Deadline, name: &str, store: &Store<Guest>, error: &wasmtime:
     SandboxError::Failed { component: name.to_owned(), reason: deadline.explain_call(store, error) }
 }
 
-/// Asks an adapter what it wants, in an instance of its own.
+/// Loads an adapter or a storage engine. An adapter's `open` runs in a fresh instance, and the plan is validated.
 pub(crate) fn open(
     adapters: Adapters<'_>,
     source: &AdapterSource,
@@ -148,7 +149,7 @@ fn refused(about: &wit::Description, refusal: wit::Refusal) -> SandboxError {
     }
 }
 
-/// An adapter is code of strangers: its plan must be one that a node can follow.
+/// Validates a plan: adapters are untrusted, and the node must be able to apply the settings.
 fn checked(
     about: wit::Description,
     plan: wit::Plan,

@@ -1,8 +1,8 @@
-//! Generated from the contracts in `proto/plugin`.
-// Of some worlds only the interfaces are used, because components may have a part of them.
+//! Host bindings, generated from the WIT contracts in `proto/plugin`.
+// The host uses only the interfaces of some worlds, because a component may implement just a part of a world.
 #![allow(dead_code, unsafe_code, missing_debug_implementations, unreachable_pub, clippy::all)]
 
-/// World `value-resolver`, of which a plain resolver has a part.
+/// World `value-resolver`. A plain resolver implements a subset of this world.
 pub(crate) mod resolver {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/resolver.wit"],
@@ -15,7 +15,7 @@ pub(crate) mod resolver {
     pub(crate) use my_key_store::resolver::siblings;
 }
 
-/// World `delta-datatype`, of which a plain data type has a part.
+/// World `delta-datatype`. A plain data type implements a subset of this world.
 pub(crate) mod datatype {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/datatype.wit"],
@@ -26,7 +26,7 @@ pub(crate) mod datatype {
     pub(crate) use exports::my_key_store::datatype::{crdt, crdt_delta};
 }
 
-/// World `value-adapter`, of which a plain storage adapter has a part.
+/// World `value-adapter`. A plain storage adapter implements a subset of this world.
 pub(crate) mod storage_adapter {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/storage-adapter.wit"],

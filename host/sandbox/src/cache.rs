@@ -1,14 +1,15 @@
-//! Native code of components, kept on disk so that a restart compiles nothing.
+//! An on-disk cache of the plugins' native code, so that a restart compiles nothing.
 //!
 //! ```text
 //! <directory>/native/<BLAKE3 of the component>-<engine tag>.cwasm    mode 0600
 //! <directory>/fingerprint                                            Merkle root of native/, then each file's hash
 //! ```
 //!
-//! Native code runs without a wall around it, so a file is used only while it hashes to what was recorded when it was
-//! written. That guards against damage and mix-ups, not against somebody who can write to the node's own directory.
-//! The cache is never more than a help: what can't be used is removed and made again. Processes that share one take
-//! turns (`lock`), and at worst remove each other's code.
+//! Native code runs outside the sandbox's checks, so a file is used only if it matches the hash recorded when it was
+//! written. This protects against corruption and swapped files, not against an attacker who can write to the directory.
+//!
+//! The cache is only an optimization: unusable files are deleted and compiled again. Processes that share a cache
+//! serialize their changes with the file `lock`. At worst, they delete each other's files.
 
 use crate::error::SandboxError;
 use merkle_hash::{Algorithm, Encodable, MerkleNode, MerkleTree};
@@ -19,30 +20,30 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Files that the cache keeps. Beyond it new code is compiled and not kept.
+/// The maximum number of cached files. When the cache is full, newly compiled code is not stored.
 const FILES_MAX: usize = 256;
-/// First line of the record.
+/// The first line of the `fingerprint` file.
 const FORMAT: &str = "my-key-store plugin cache 1";
 
-/// What the start found in the plugin directory.
+/// The result of verifying the native code cache at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheState {
-    /// Everything hashes to the recorded fingerprint. A new directory is intact as well.
+    /// All files match the recorded fingerprint. A new directory also counts as intact.
     Intact,
-    /// Something did not. These files were removed; their components are compiled again when they are used.
+    /// The directory did not match the fingerprint. The affected plugins are compiled again on their next use.
     Repaired {
-        /// Names within the directory, sorted. Empty when files were missing or only the record was damaged.
+        /// The sorted names of the deleted files. Empty if files were missing or only the fingerprint was damaged.
         removed: Vec<String>,
     },
 }
 
-/// See the [module](self).
+/// The on-disk cache of native code, keyed by content hash and engine tag.
 pub(crate) struct Cache {
     native: PathBuf,
     record: PathBuf,
     turn: PathBuf,
     tag: String,
-    /// What `native` should hold. Its lock also serialises changes of the directory.
+    /// The expected contents of `native`. This mutex also serializes changes to the directory.
     known: Mutex<Tree>,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct Tree {
 }
 
 impl Cache {
-    /// Opens the cache and brings directory and record into agreement.
+    /// Opens the cache, deletes the files that do not match the fingerprint, and updates the fingerprint.
     pub(crate) fn open(directory: &Path, tag: String) -> Result<(Self, CacheState), SandboxError> {
         let unusable =
             |error: io::Error| SandboxError::Directory { directory: directory.to_owned(), reason: error.to_string() };
@@ -72,7 +73,7 @@ impl Cache {
         Ok((cache, state))
     }
 
-    /// The file with the native code of a component, if there is one that can be trusted.
+    /// Returns the path of a component's native code, if the file is cached and matches its recorded hash.
     pub(crate) fn find(&self, component: &blake3::Hash) -> Option<PathBuf> {
         let name = self.name(component);
         let path = self.native.join(&name);
@@ -88,7 +89,7 @@ impl Cache {
         }
     }
 
-    /// Removes code that is of no use, or of no use any more; absent is fine.
+    /// Removes a component's native code. Does nothing if the component is not cached.
     pub(crate) fn remove(&self, component: &blake3::Hash) {
         let (name, mut known) = (self.name(component), self.lock());
         if known.files.contains_key(&name) {
@@ -96,7 +97,8 @@ impl Cache {
         }
     }
 
-    /// Keeps the native code of a component. Not being able to costs a compilation at the next start, nothing else.
+    /// Stores a component's native code. A failure is only logged, because it costs just a compilation at the next
+    /// start.
     pub(crate) fn keep(&self, component: &blake3::Hash, code: &[u8]) {
         let mut known = self.lock();
         if known.files.len() >= FILES_MAX {
@@ -112,7 +114,8 @@ impl Cache {
         let kept = turn.and_then(|_turn| {
             write_whole(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
-            // Only this file's hash is news: taking over all of them would bless what was damaged meanwhile.
+            // Record only the new file's hash. Copying all hashes would accept files that were corrupted in the
+            // meantime.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
@@ -128,7 +131,7 @@ impl Cache {
         format!("{}-{}.cwasm", component.to_hex(), self.tag)
     }
 
-    /// No other process changes the directory until this is dropped.
+    /// Takes the file lock, which keeps other processes from changing the directory until the returned file is dropped.
     fn take_turn(&self) -> io::Result<File> {
         let turn = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.turn)?;
         turn.lock().map(|()| turn)
@@ -150,7 +153,7 @@ impl Cache {
         }
     }
 
-    /// Removes everything that is not recorded or does not hash to what is, and then what another engine has left.
+    /// Deletes unrecorded and corrupt files, then the files with a different engine tag, and updates the fingerprint.
     fn check(&self) -> io::Result<CacheState> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.native)?;
         let _turn = self.take_turn()?;
@@ -177,7 +180,8 @@ impl Cache {
         }
         let tree = Tree::of(&self.native)?;
         let record = tree.to_text();
-        // Not on each start: the disk may be full, and the cache is no reason to keep a node from starting.
+        // Write only if the fingerprint changed, and tolerate errors: a full disk must not prevent the node from
+        // starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_whole(&self.record, record.as_bytes())
         {
@@ -189,7 +193,7 @@ impl Cache {
     }
 }
 
-/// Removes what was never recorded, without reading it: it could be a link to anywhere.
+/// Deletes unrecorded entries without reading them, because an entry could be a symlink to any path.
 fn remove_strangers(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {
@@ -209,7 +213,7 @@ fn remove_strangers(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// Writes beside and renames, so that the file is whole or not there, also after a power cut. For the node's user only.
+/// Writes a file atomically (temporary file, fsync, rename), so a power cut leaves no partial file. The mode is 0600.
 pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = path.with_extension("tmp");
     match fs::remove_file(&beside) {
@@ -236,7 +240,7 @@ impl Tree {
         })
     }
 
-    /// The hash that a tree has of one of its files, without reading the others.
+    /// Returns the hash that a `Tree` records for one file, without reading the other files.
     fn hash(file: &Path) -> io::Result<String> {
         Ok(Self::node(file)?.item.hash.to_hex_string())
     }
@@ -255,7 +259,7 @@ impl Tree {
         text
     }
 
-    /// `None` when it is no record of ours.
+    /// Parses a `fingerprint` file. Returns `None` if the text is not in the expected format.
     fn from_text(text: &str) -> Option<Self> {
         let mut lines = text.strip_suffix('\n')?.split('\n');
         if lines.next() != Some(FORMAT) {
@@ -285,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn processes_that_share_a_directory_take_turns() {
+    fn processes_can_share_a_cache_directory() {
         let home = tempfile::tempdir().expect("a directory");
         std::thread::scope(|scope| {
             for n in 0..4 {
@@ -303,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_found_also_after_opening_again() {
+    fn cached_code_is_found_after_reopening() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, state) = open(home.path(), "e1");
         assert_eq!((state, cache.find(&component(1))), (CacheState::Intact, None));
@@ -318,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn one_damaged_file_is_removed_at_the_start_and_the_others_stay() {
+    fn opening_removes_a_corrupt_file_and_keeps_the_others() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -333,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_damaged_later_is_not_found() {
+    fn a_file_corrupted_after_opening_is_a_cache_miss() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_is_gone_and_no_damage() {
+    fn removing_an_entry_deletes_its_file_and_leaves_the_cache_intact() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -359,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beside_a_file_does_not_keep_it_from_being_found() {
+    fn an_unknown_entry_does_not_affect_lookups() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -368,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn keeping_one_file_does_not_bless_the_damage_of_another() {
+    fn an_insert_does_not_hide_the_corruption_of_another_file() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -379,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_links_and_leftovers_are_removed_unread() {
+    fn unknown_files_links_and_directories_are_removed_unread() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");
@@ -394,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_or_damaged_record_costs_the_cache_and_nothing_else() {
+    fn a_lost_or_corrupt_fingerprint_only_empties_the_cache() {
         for damage in [None, Some(&b"garbage"[..]), Some(b"\xff\xfe"), Some(b"")] {
             let home = tempfile::tempdir().expect("a directory");
             let (cache, _) = open(home.path(), "e1");
@@ -411,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn code_of_another_engine_is_cleared_away_without_alarm() {
+    fn code_with_another_engine_tag_is_removed_and_is_not_corruption() {
         let home = tempfile::tempdir().expect("a directory");
         open(home.path(), "e1").0.keep(&component(1), b"code one");
         let (cache, state) = open(home.path(), "e2");
@@ -420,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_file_is_noticed() {
+    fn a_missing_file_is_detected() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.keep(&component(1), b"code one");

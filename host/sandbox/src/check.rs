@@ -1,5 +1,5 @@
-//! What a plugin's author and a cluster want to know of a component before they trust it: does it keep the laws, and
-//! what does it cost.
+//! Property tests and benchmarks for plugins. Plugin authors and the cluster use them to check that a plugin obeys the
+//! laws, and to measure its cost.
 
 mod adapter;
 mod engine;
@@ -19,9 +19,9 @@ pub use adapter::{adapter, measure_adapter};
 pub use engine::{engine, measure_engine};
 pub use mks_laws::{Broken, Law, Options, Passed, Random};
 
-/// Looks for a history in which a resolver breaks a law. 10,000 cases of a Rust resolver take one to two seconds.
+/// Searches for a history in which a resolver breaks a law. 10,000 cases take one to two seconds for a Rust resolver.
 ///
-/// Most writes have one of `values`, if there are any.
+/// If `values` is not empty, most writes use one of its values.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -29,7 +29,7 @@ pub fn resolver(resolver: &Resolver, values: &[Vec<u8>], options: &Options) -> R
     Broken::reproducible(options, |options| mks_laws::check_resolver(&TestedResolver::new(resolver, values), options))
 }
 
-/// Looks for a conflict about which two resolvers give different answers, with these values if there are any.
+/// Searches for a conflict that two resolvers resolve differently. Uses `values` as samples if it is not empty.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -42,7 +42,7 @@ pub fn same_answers(
     Broken::reproducible(options, |options| mks_laws::compare_resolvers(&tested(first), &tested(second), options))
 }
 
-/// Looks for a history in which a data type breaks a law, with these operations if there are any.
+/// Searches for a history in which a data type breaks a law. Uses `operations` as samples if it is not empty.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -53,31 +53,31 @@ pub fn data_type(data_type: &DataType, operations: &[Vec<u8>], options: &Options
     })
 }
 
-/// One call, many times.
+/// The measured latency of one kind of plugin call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Figure {
-    /// What was called.
+    /// A human-readable description of the call.
     pub call: &'static str,
-    /// The median time of one, nanoseconds; of a batch, that of one conflict.
+    /// The median latency in nanoseconds. For a batch, this is the latency per item.
     pub median_ns: u64,
 }
 
-/// What a plugin costs.
+/// The measured latency and memory use of a plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Figures {
-    /// Calls in fresh instances, as a node makes them.
+    /// The latency of each kind of call, including instantiation where a node would use a fresh instance.
     pub calls: Vec<Figure>,
     /// Memory of one instance after a call, bytes.
     pub memory_bytes: usize,
 }
 
-/// Conflicts of a batch that is measured.
+/// The number of conflicts in a benchmark batch.
 const BATCH: usize = 100;
 
-/// Measures a resolver for about `each` per call, with these values if there are any.
+/// Benchmarks a resolver for about `each` per kind of call. Uses `values` as samples if it is not empty.
 ///
 /// # Errors
-/// When it fails.
+/// Fails if a plugin call fails.
 pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
     let text = |error: ResolveError| error.to_string();
     let mut random = mks_laws::Random::new(1);
@@ -113,12 +113,12 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
     Ok(Figures { calls, memory_bytes: instance.memory_bytes() })
 }
 
-/// Measures a data type for about `each` per call, with these operations if there are any.
+/// Benchmarks a data type for about `each` per kind of call. Uses `operations` as samples if it is not empty.
 ///
 /// # Errors
-/// When it fails, or refuses every operation.
+/// Fails if a plugin call fails, or the plugin rejects every operation.
 pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
-    /// Operations that make the state that is measured.
+    /// The number of operations that build the states for the benchmark.
     const OPS: u64 = 64;
     let text = |error: DataTypeError| error.to_string();
     let tested = TestedDataType { data_type, operations, warm: RefCell::default(), sampler: RefCell::default() };
@@ -176,7 +176,7 @@ fn columns(batch: &[&[Version]]) -> Columns {
     columns
 }
 
-/// One of what the author gave, the same for equal seeds.
+/// Picks one of the author's samples, deterministically from `seed`.
 fn one_of(given: &[Vec<u8>], seed: u64) -> Option<Vec<u8>> {
     Random::new(seed).pick(given).cloned()
 }
@@ -186,7 +186,7 @@ fn contents(conflict: &[Version]) -> Values {
     Values { key: Bytes::from_static(b"key"), values }
 }
 
-/// Calls in a new instance, or in the one that is kept. After a failure the kept one is dropped.
+/// Runs `call` in a fresh instance or in the warm instance `kept`, depending on `life`. A failure drops the instance.
 fn live<I, T, E>(
     life: Life,
     kept: &RefCell<Option<I>>,
@@ -291,7 +291,7 @@ impl TestedDataType<'_> {
         call: impl FnOnce(&mut data_type::Instance) -> Result<T, DataTypeError>,
     ) -> Result<Result<T, String>, String> {
         let new = || self.data_type.instantiate().map_err(DataTypeError::from);
-        // A refusal is an answer: the instance that gave it stays.
+        // A rejection is a normal result, so the instance is kept.
         let call = |instance: &mut data_type::Instance| match call(instance) {
             Ok(answer) => Ok(Ok(answer)),
             Err(DataTypeError::Refused(reason)) => Ok(Err(reason)),

@@ -1,12 +1,12 @@
-//! Components that nodes give each other, as they came: one file each, named by what is in it.
+//! Content-addressed storage for the plugin components that nodes exchange, with one file per component.
 //!
 //! ```text
 //! <directory>/components/<BLAKE3 of the component>.wasm    uploaded; mode 0600
-//! <directory>/builtin/<BLAKE3 of the component>.wasm       came with a binary, this one or another; the same mode
+//! <directory>/builtin/<BLAKE3 of the component>.wasm       built into this or another binary; mode 0600
 //! ```
 //!
-//! A file is what its name says, or it is removed: whoever needs it fetches it again from another node. So nothing has
-//! to be recorded beside it, and directories that hold the same plugins have the same fingerprint on all nodes.
+//! A file that does not match the hash in its name is deleted, and the node fetches the component again from a peer. So
+//! no index is needed, and directories with the same plugins have the same fingerprint on all nodes.
 
 use crate::cache::{Tree, write_whole};
 use crate::error::SandboxError;
@@ -23,16 +23,16 @@ const EXTENSION: &str = "wasm";
 #[derive(Debug)]
 pub struct Components {
     directory: PathBuf,
-    /// What came with a binary is no plugin: nobody counts it among them.
+    /// The directory for built-in components. They are kept apart because they do not count as uploaded plugins.
     builtin: PathBuf,
 }
 
 impl Components {
-    /// Opens the folders of components in the plugin directory, and removes what is no component or a damaged one:
-    /// their names, sorted.
+    /// Opens the component directories, and deletes unknown and corrupt entries. Also returns the sorted names of the
+    /// deleted entries.
     ///
     /// # Errors
-    /// When the directory can't be used.
+    /// Fails if a directory can't be used.
     pub fn open(directory: &Path) -> Result<(Self, Vec<String>), SandboxError> {
         let components = Self { directory: directory.join("components"), builtin: directory.join("builtin") };
         let mut removed = Vec::new();
@@ -46,7 +46,7 @@ impl Components {
         Ok((components, removed))
     }
 
-    /// The bytes of a component; `None` when they are not here. A damaged file is removed.
+    /// Reads a component. Returns `None` if the file is missing or corrupt, and deletes a corrupt file.
     ///
     /// # Errors
     /// When the disk can't be read.
@@ -59,13 +59,14 @@ impl Components {
         Ok(None)
     }
 
-    /// It came with a binary, and is kept for others. Nobody has looked whether it is whole.
+    /// Whether this node stores the component as a built-in plugin, to serve it to peers. The file is not verified.
     #[must_use]
     pub fn is_builtin(&self, hash: ResolverHash) -> bool {
         path(&self.builtin, hash).exists()
     }
 
-    /// A piece of a component for another node, which checks the whole, and the size of the whole.
+    /// Reads a chunk of a component for a peer, and returns the total size and the chunk. The peer verifies the hash of
+    /// the complete component.
     ///
     /// # Errors
     /// When the disk can't be read.
@@ -80,23 +81,23 @@ impl Components {
         Ok(Some((total, bytes)))
     }
 
-    /// Keeps a component, durably: other nodes may rely on it from then on.
+    /// Stores an uploaded component durably, so that other nodes can rely on this copy.
     ///
     /// # Errors
-    /// When the disk can't be written; nothing of it is there then.
+    /// Fails if the disk can't be written. No partial component is stored in that case.
     pub fn write(&self, bytes: &[u8]) -> io::Result<ResolverHash> {
         write(&self.directory, bytes)
     }
 
-    /// The same for one that came with a binary.
+    /// Stores a built-in component durably.
     ///
     /// # Errors
-    /// As [`Self::write`].
+    /// Fails if the disk can't be written. No partial component is stored in that case.
     pub fn write_builtin(&self, bytes: &[u8]) -> io::Result<ResolverHash> {
         write(&self.builtin, bytes)
     }
 
-    /// Removes a component; absent is fine.
+    /// Removes a component. Succeeds if the component does not exist.
     ///
     /// # Errors
     /// When the disk can't be written.
@@ -106,10 +107,10 @@ impl Components {
         Ok(())
     }
 
-    /// What is there.
+    /// Lists the hashes of all stored components, uploaded and built-in.
     ///
     /// # Errors
-    /// When a folder can't be read; one that is gone has nothing.
+    /// Fails if a directory can't be read. A missing directory counts as empty.
     pub fn list(&self) -> io::Result<BTreeSet<ResolverHash>> {
         let mut all = BTreeSet::new();
         for folder in [&self.directory, &self.builtin] {
@@ -120,7 +121,7 @@ impl Components {
         Ok(all)
     }
 
-    /// The Merkle root over the names and the contents of all that was uploaded, 64 hex digits.
+    /// The Merkle root over the names and contents of all uploaded components, as 64 hex digits.
     ///
     /// # Errors
     /// When the directory can't be read.
@@ -137,7 +138,7 @@ fn path(folder: &Path, hash: ResolverHash) -> PathBuf {
     folder.join(format!("{}.{EXTENSION}", blake3::Hash::from(hash.0).to_hex()))
 }
 
-/// `None` of what is not there.
+/// Maps a `NotFound` error to `None`.
 fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -145,7 +146,7 @@ fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The bytes of a file, if they are what its name says. If not it is removed.
+/// Reads a file and verifies its hash. On a mismatch, deletes the file and returns `None`.
 fn whole(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
     let Some(bytes) = there(fs::read(path))? else { return Ok(None) };
     if blake3::hash(&bytes) == blake3::Hash::from(hash.0) {
@@ -158,7 +159,7 @@ fn whole(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
 
 fn write(folder: &Path, bytes: &[u8]) -> io::Result<ResolverHash> {
     let hash = ResolverHash(*blake3::hash(bytes).as_bytes());
-    // Somebody may have taken the directory away under a node that runs.
+    // The directory may have been deleted while the node was running.
     make_directory(folder)?;
     write_whole(&path(folder, hash), bytes)?;
     File::open(folder)?.sync_all()?;
@@ -170,7 +171,7 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let (path, kind) = (entry.path(), entry.file_type()?);
-        // What is no file of ours is removed unread: it could be a link to anywhere.
+        // Delete unknown entries without reading them, because an entry could be a symlink to any path.
         let is_whole = match named(&path) {
             Some(hash) if kind.is_file() => whole(&path, hash)?.is_some(),
             _ if kind.is_dir() => fs::remove_dir_all(&path).map(|()| false)?,
@@ -183,7 +184,7 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
     Ok(removed)
 }
 
-/// The hash that a file is named by.
+/// Parses the content hash from a component's file name.
 fn named(path: &Path) -> Option<ResolverHash> {
     let is_ours = path.extension().is_some_and(|extension| extension == EXTENSION);
     let hash = path.file_stem().filter(|_| is_ours).and_then(|stem| blake3::Hash::from_hex(stem.to_str()?).ok())?;
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_component_comes_back_whole_in_pieces_and_after_opening_again() {
+    fn a_component_can_be_read_whole_and_in_chunks_after_reopening() {
         let home = tempfile::tempdir().expect("a directory");
         let (components, removed) = open(home.path());
         assert!(removed.is_empty());
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_with_a_binary_is_given_to_others_and_is_no_plugin() {
+    fn a_built_in_component_is_served_but_not_in_the_fingerprint() {
         let home = tempfile::tempdir().expect("a directory");
         let (components, _) = open(home.path());
         let empty = components.fingerprint().expect("readable");
@@ -235,14 +236,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_not_there_and_strangers_go_unread() {
+    fn corrupt_files_and_unknown_entries_are_removed() {
         let home = tempfile::tempdir().expect("a directory");
         let (components, _) = open(home.path());
         let (hash, other) = (components.write(b"one").expect("writable"), components.write(b"two").expect("writable"));
         let file = |hash| path(&components.directory, hash);
         fs::write(file(hash), b"0ne").expect("writable");
         assert_eq!(components.read(hash).expect("readable"), None);
-        assert!(!file(hash).exists(), "it is fetched again");
+        assert!(!file(hash).exists(), "the corrupt file must be deleted");
 
         fs::write(file(other), b"tw0").expect("writable");
         let folder = home.path().join("components");

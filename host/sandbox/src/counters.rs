@@ -1,13 +1,13 @@
-//! What the sandbox has done since it was opened: for metrics, and as proof that conflicts are settled in here.
+//! Counters of the sandbox. They feed metrics, and show that conflicts are really resolved by plugins.
 
 use mks_logic::port::ResolverHash;
 
-/// See [`crate::Sandbox::counters`].
+/// Counters since the sandbox was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SandboxCounters {
-    /// Per resolver, the built-in ones first.
+    /// One entry per resolver, with the built-in resolvers first.
     pub resolvers: Vec<ResolverCounters>,
-    /// Calls of storage adapters by the adapter's name.
+    /// How often each storage adapter was opened successfully, by adapter name.
     pub adapter_calls: Vec<(String, u64)>,
     /// Components that were compiled.
     pub compiled: u64,
@@ -15,19 +15,20 @@ pub struct SandboxCounters {
     pub cache_hits: u64,
 }
 
-/// What one resolver has done.
+/// The counters of one resolver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolverCounters {
-    /// What it calls itself.
+    /// The name that the resolver reports.
     pub name: String,
-    /// What it is: two resolvers may have the same name.
+    /// The content hash, which identifies the resolver. Two resolvers may have the same name.
     pub hash: ResolverHash,
-    /// Batches that it was asked to settle.
+    /// Calls of the resolver. Each call covers one batch of conflicts.
     pub calls: u64,
-    /// Conflicts that it gave a verdict on.
+    /// Conflicts for which the resolver returned a verdict.
     pub conflicts: u64,
-    /// Batches without a verdict: traps, timeouts, answers that make no sense. All versions were kept.
+    /// Calls that trapped, timed out or returned invalid output. All versions of those conflicts were kept.
     pub failures: u64,
-    /// Instances made. A built-in resolver makes a new one after a failure only, another one for every batch.
+    /// Instances created. Built-in resolvers reuse their instances until a call fails. Other resolvers get a fresh
+    /// instance for every batch.
     pub instances: u64,
 }

@@ -1,12 +1,12 @@
-//! Data types: values that clients change by operations, and that owners merge.
+//! Runs data types: CRDT plugins whose values clients change with operations and replicas merge.
 //!
-//! Every call gets a fresh instance. States and operations are bounded on their way in and out, and what a component
-//! answers about a state never replaces what the node holds unless the call went well.
+//! Every call gets a fresh instance. The sizes of inputs and outputs are limited, and a failed call never changes the
+//! stored state.
 //!
-//! What was accepted must stay readable, also beside copies that grew while their nodes did not hear of each other. A
-//! join takes about three times the memory and time of an operation on one of the copies, and more for each copy that
-//! shares nothing with the others. So an operation that makes a value larger may take only a part of what there is
-//! ([`DataTypeError::Full`]), and all other calls may take the rest.
+//! An accepted value must stay readable, even if its copies grow independently during a network partition. A merge
+//! takes about three times the memory and time of an operation on one copy, and more for each disjoint copy. So an
+//! operation that enlarges a value may use only a part of the memory limit ([`DataTypeError::Full`]). All other calls
+//! may use the rest.
 
 use crate::bindings::datatype::{crdt, crdt_delta};
 use crate::engine::{Deadline, Guest, SharedEngine, Unanswered, shorten};
@@ -24,48 +24,47 @@ use wasmtime::component::{InstancePre, Linker};
 
 /// The interface that makes a component a data type.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.1.0");
-/// The interface of those whose states can be compared by summaries.
+/// The interface of delta CRDTs, which can compare states by their summaries.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
-/// States that one merge may join.
+/// The maximum number of states in one `merge` call.
 pub const STATES_MAX: usize = 64;
-/// States with fewer bytes together are joined in one call, larger ones one after the other: guests give memory back
-/// when a call ends.
+/// States up to this total size are merged in one call. Larger states are merged one at a time, because a plugin's
+/// memory is freed only when the call ends.
 const TOGETHER_BYTES: usize = 64 << 10;
-/// A call may take a millisecond more for so many bytes that it is about. An or-set of short texts needs a fraction of
-/// that.
+/// A call's deadline grows by one millisecond per this many input bytes. An or-set of short strings needs a fraction of
+/// that time.
 const BYTES_PER_MS: usize = 1 << 10;
-/// So many bytes are as much work as one conflict, before a type that keeps a writer waiting is called slow.
+/// For the detection of slow calls, this many bytes of state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
-/// Memory that a call may take for each byte that it is about, bytes. An or-set of short texts needs less than 100.
+/// The bytes of memory that a call may use per input byte. An or-set of short strings needs less than 100.
 const MEMORY_PER_BYTE: usize = 1 << 10;
-/// A guest has what a call is about at least so many times in its memory: as it came, taken apart, and as it goes.
+/// A plugin holds at least this many copies of its input in memory, in encoded, decoded and output form.
 const COPIES_MIN: usize = 4;
 
-/// What an operation did.
+/// The result of applying an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Effect {
     /// The new state.
     pub state: Vec<u8>,
-    /// The least state that brings the same change elsewhere, if that is less than the whole.
+    /// The smallest state that carries the same change to other replicas, if it is smaller than the full state.
     pub delta: Option<Vec<u8>>,
-    /// What the client is told.
+    /// The reply for the client.
     pub reply: Option<Vec<u8>>,
 }
 
-/// Why a data type gave no answer. Nothing was changed.
+/// Why a call of a data type failed. No state was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataTypeError {
-    /// The data type refuses the operation, the question or the bytes. The text is its own.
+    /// The data type rejected the operation, query or state. The message comes from the plugin.
     #[error("refused by the data type: {0}")]
     Refused(String),
-    /// More bytes, or more states, than a call may have.
+    /// An input or output exceeds its size limit, or a merge has too many states.
     #[error("{what} has a size of {amount}, and the limit is {max}")]
     TooLarge {
-        /// A state, an operation, an answer.
+        /// The item that is too large, such as a state or an operation.
         what: &'static str,
-        /// What it takes.
+        /// The actual size, in bytes or as a number of states.
         amount: usize,
-        /// What is allowed.
         max: usize,
     },
     /// The operation would make a value too large to merge copies of it later.
@@ -74,18 +73,16 @@ pub enum DataTypeError {
          or use several keys"
     )]
     Full {
-        /// Its state, or the operation.
+        /// The item that exceeds its limit: the state, or the memory used by the operation.
         what: &'static str,
-        /// What it takes.
         bytes: usize,
-        /// What is allowed.
         max: usize,
     },
     /// The component trapped, or ran out of time or memory.
     #[error("the data type failed: {0}")]
     Failed(String),
-    /// The node had no memory or no free slot for it.
-    #[error("this node has no room to run the data type now: {0}")]
+    /// The node had no memory or no free pool slot for the instance.
+    #[error("this node has no capacity to run the data type now: {0}")]
     NoRoom(String),
 }
 
@@ -101,7 +98,7 @@ impl From<Unanswered> for DataTypeError {
 impl From<DataTypeError> for TypeError {
     fn from(error: DataTypeError) -> Self {
         match error {
-            // What is too large came with the operation.
+            // The client's operation caused the size error, so this is a rejection and not a plugin failure.
             DataTypeError::Refused(_) | DataTypeError::TooLarge { .. } | DataTypeError::Full { .. } => {
                 Self::Refused(error.to_string())
             }
@@ -116,36 +113,36 @@ impl From<DataTypeError> for TypeError {
 pub struct DataTypeCounters {
     /// Calls of any function.
     pub calls: u64,
-    /// Calls without an answer: traps, timeouts, answers beyond their bound.
+    /// Calls that trapped, timed out or exceeded a resource limit.
     pub failures: u64,
 }
 
-/// What bounds a data type's calls.
+/// The resource limits of a data type's calls.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
-    /// For a call about a few bytes.
+    /// The base deadline of a call. Large inputs extend the deadline.
     pub(crate) deadline_ms: u64,
-    /// Of an operation, and of a state that one makes larger.
+    /// The size limit for an operation, and for a state that an operation enlarges.
     pub(crate) state_bytes_max: usize,
-    /// Memory of an instance that makes a state larger, or is about a few bytes.
+    /// The memory limit for an operation that enlarges a state, and the base limit for all other calls.
     pub(crate) growth_bytes_max: usize,
-    /// Memory of any instance.
+    /// The upper limit on the memory of any instance.
     pub(crate) memory_bytes_max: usize,
 }
 
 impl Bounds {
-    /// For a call about `given` bytes of states, operations or questions.
+    /// The deadline for a call with `given` bytes of input.
     fn deadline(&self, given: usize) -> Deadline {
         Deadline::new(self.deadline_ms + (given / BYTES_PER_MS) as u64)
     }
 
-    /// The same for its memory.
+    /// The memory limit for a call with `given` bytes of input.
     fn memory_bytes(&self, given: usize) -> usize {
         given.saturating_mul(MEMORY_PER_BYTE).saturating_add(self.growth_bytes_max).min(self.memory_bytes_max)
     }
 }
 
-/// A data type that is ready to be asked.
+/// A loaded data type plugin.
 pub struct DataType {
     hash: ResolverHash,
     name: String,
@@ -155,7 +152,8 @@ pub struct DataType {
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
     bounds: Bounds,
-    /// Part of a binary, this one or another: it was checked with it, and nobody could take it away.
+    /// Whether the plugin is built into this or another node's binary. Built-in plugins are tested with their release
+    /// and can't be removed, so they are never suspended.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -170,7 +168,7 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// Memory that it has taken, bytes.
+    /// The size of the instance's linear memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.store.data().memory_bytes()
     }
@@ -182,11 +180,11 @@ impl std::fmt::Debug for DataType {
     }
 }
 
-/// What a call of the component itself gives.
+/// The result of a plugin call. The outer error is a trap, and the inner error is a rejection by the plugin.
 type Called<T> = wasmtime::Result<Result<T, String>>;
 
 impl DataType {
-    /// Loads a component and asks it who it is. `source` is how errors call it.
+    /// Loads a data type and reads its name and version. `source` names the component in error messages.
     pub(crate) fn load(
         engine: &SharedEngine,
         loader: &Loader,
@@ -226,19 +224,19 @@ impl DataType {
         Ok(data_type)
     }
 
-    /// What it calls itself.
+    /// The name that the plugin reports.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its version, for people.
+    /// The plugin's human-readable version.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// BLAKE3 of the component.
+    /// The BLAKE3 hash of the component.
     #[must_use]
     pub fn hash(&self) -> ResolverHash {
         self.hash
@@ -250,19 +248,20 @@ impl DataType {
         self.delta.is_some()
     }
 
-    /// Calls since it was loaded.
+    /// The counters since the data type was loaded.
     #[must_use]
     pub fn counters(&self) -> DataTypeCounters {
         DataTypeCounters { calls: self.calls.load(Relaxed), failures: self.failures.load(Relaxed) }
     }
 
-    /// Applies one operation of a client to a state, or to none.
+    /// Applies a client's operation to a state. `state` is `None` if the key has no value.
     ///
-    /// The dot is fresh; this node and incarnation update a key one at a time, from a state that holds all of their
-    /// earlier updates of that key: data types count on it.
+    /// Data types rely on three guarantees from the caller. The dot is unused. Each node incarnation updates a key
+    /// sequentially. The state includes all earlier updates of the key by that incarnation.
     ///
     /// # Errors
-    /// When the type refuses the operation, or fails, or the value would get too large. Nothing is changed then.
+    /// Fails if the plugin rejects the operation, the call fails, or the value would get too large. No state is
+    /// changed.
     pub fn update(&self, dot: Dot, now: Hlc, state: Option<&[u8]>, op: &[u8]) -> Result<Effect, DataTypeError> {
         let before = state.map_or(0, <[u8]>::len);
         self.fresh(before + op.len(), |instance| {
@@ -274,17 +273,17 @@ impl DataType {
         })
     }
 
-    /// The join of states and deltas, each of which [`Self::validate`] accepts.
+    /// Merges states and deltas, each of which must pass [`Self::validate`].
     ///
     /// # Errors
-    /// When one of them is no state, or the type fails.
+    /// Fails if an input is not a valid state, or the plugin call fails.
     pub fn merge(&self, states: &[&[u8]]) -> Result<Vec<u8>, DataTypeError> {
         self.fresh(bytes_of(states), |instance| self.merge_in(instance, states))
     }
 
-    /// The join of one state or more, of which there may be any number.
+    /// Merges one or more states, using several plugin calls if the states are many or large.
     pub(crate) fn joined(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        // Whoever stored them took them for states: if they are none, that is no client's fault.
+        // These states were already stored, so an invalid state is a failure and not the client's fault.
         let failed = |error: DataTypeError| match error {
             DataTypeError::NoRoom(reason) => TypeError::NoRoom(reason),
             error => TypeError::Failed(error.to_string()),
@@ -308,7 +307,7 @@ impl DataType {
         Ok(joined)
     }
 
-    /// Applies an operation to the join of states, or to none.
+    /// Merges `states`, which may be empty, and applies an operation to the result.
     pub(crate) fn applied(
         &self,
         (dot, now): (Dot, Hlc),
@@ -321,34 +320,35 @@ impl DataType {
         Ok(NewState { state: state.into(), reply: reply.map(Bytes::from) })
     }
 
-    /// Answers a question about a state; the empty one asks for the whole value.
+    /// Runs a query on a state. An empty query returns the whole value.
     ///
     /// # Errors
-    /// When the type refuses the question, or fails.
+    /// Fails if the plugin rejects the query, or the call fails.
     pub fn query(&self, state: &[u8], question: &[u8]) -> Result<Vec<u8>, DataTypeError> {
         self.fresh(state.len() + question.len(), |instance| self.query_in(instance, state, question))
     }
 
-    /// Whether bytes from a client or a peer are a state.
+    /// Checks that bytes from a client or a peer are a valid state.
     ///
     /// # Errors
-    /// [`DataTypeError::Refused`] when they are none.
+    /// Returns [`DataTypeError::Refused`] if the state is invalid.
     pub fn validate(&self, state: &[u8]) -> Result<(), DataTypeError> {
         self.fresh(state.len(), |instance| self.validate_in(instance, state))
     }
 
-    /// What a state holds, in few bytes. `None` when the type has no summaries.
+    /// Returns a compact summary of a state, or `None` if the data type does not support summaries.
     ///
     /// # Errors
-    /// When the bytes are no state, or the type fails.
+    /// Fails if the state is invalid, or the plugin call fails.
     pub fn summary(&self, state: &[u8]) -> Option<Result<Vec<u8>, DataTypeError>> {
         self.delta.as_ref().map(|_| self.fresh(state.len(), |instance| self.summary_in(instance, state)))
     }
 
-    /// What a peer with this summary lacks of a state, if anything. `None` when the type has no summaries.
+    /// Returns the part of `state` that a peer with this summary lacks, if any. The outer `None` means that the data
+    /// type does not support summaries.
     ///
     /// # Errors
-    /// When the bytes are no state or no summary, or the type fails.
+    /// Fails if the state or the summary is invalid, or the plugin call fails.
     pub fn diff(&self, state: &[u8], summary: &[u8]) -> Option<Result<Option<Vec<u8>>, DataTypeError>> {
         let given = state.len() + summary.len();
         self.delta.as_ref().map(|_| self.fresh(given, |instance| self.diff_in(instance, state, summary)))
@@ -421,12 +421,12 @@ impl DataType {
         Ok(diff)
     }
 
-    /// An operation such as clients send, by the component's own generator.
+    /// Generates a sample operation with the plugin's own generator.
     pub(crate) fn sample_in(&self, instance: &mut Instance, seed: u64) -> Result<Option<Vec<u8>>, DataTypeError> {
         self.call(instance, 0, |Instance { store, crdt, .. }| crdt.call_sample(store, seed).map(Ok))
     }
 
-    /// An instance for calls about small states, such as the laws are tried with.
+    /// Creates an instance with the limits for small states, as used by the law checks.
     pub(crate) fn instantiate(&self) -> Result<Instance, Unanswered> {
         self.instantiate_within(self.bounds.deadline(0), 0)
     }
@@ -440,7 +440,7 @@ impl DataType {
         Ok(Instance { crdt, delta: delta.transpose().map_err(explain)?, store })
     }
 
-    /// A call about `given` bytes in an instance of its own, counted.
+    /// Runs `call` in a fresh instance that is sized for `given` input bytes, and updates the counters.
     fn fresh<T>(
         &self,
         given: usize,
@@ -458,8 +458,8 @@ impl DataType {
         answer
     }
 
-    /// What to say of a failed operation or question about a stored state. If the data type can't read that state, it
-    /// did not refuse what the client sent.
+    /// Converts the error of an operation or query on a stored state. If the plugin can't read the stored state, a
+    /// rejection becomes a failure, because the client's input was not the cause.
     pub(crate) fn judged(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {
@@ -470,14 +470,15 @@ impl DataType {
         }
     }
 
-    /// An operation of a client failed. Questions count for nothing.
+    /// Records a failed client operation with the circuit breaker. Failed queries are not recorded.
     pub(crate) fn blame(&self, key: u64, connection: u64, reason: &str) {
         if !self.builtin {
             self.faults.note(Instant::now(), Blame { keys: &[key], connection: Some(connection) }, reason);
         }
     }
 
-    /// Makes calls about these states, for which the writer of a store waits.
+    /// Runs `call`, which blocks the writer thread, and records its CPU time with the circuit breaker. Built-in data
+    /// types are exempt.
     pub(crate) fn watched<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
         let bytes: usize = states.iter().map(Bytes::len).sum();
         if self.builtin { call() } else { self.faults.watch(bytes / BYTES_PER_CONFLICT, call) }
@@ -492,18 +493,18 @@ impl DataType {
         fits("the input of a call", given, self.bounds.memory_bytes_max / COPIES_MIN)?;
         let deadline = self.bounds.deadline(given);
         deadline.start(&mut instance.store);
-        // A state, a delta and a reply may come back together.
+        // One call may return a state, a delta and a reply together.
         instance.store.set_hostcall_fuel(self.bounds.state_bytes_max.saturating_add(given).saturating_mul(3));
         let answer = call(instance).map_err(|error| self.engine.ended(deadline, &instance.store, &error))?;
         answer.map_err(|reason| DataTypeError::Refused(shorten(reason)))
     }
 
-    /// Whatever is made of states may be as long as they are together, and an operation or an answer more.
+    /// Checks the size of a plugin's output, which may exceed the size of the input by at most `state_bytes_max`.
     fn check_made(&self, what: &'static str, bytes: usize, given: usize) -> Result<(), DataTypeError> {
         fits(what, bytes, self.bounds.state_bytes_max.saturating_add(given))
     }
 
-    /// Whether copies of a value that an operation has made larger can be joined, whatever happens to each of them.
+    /// Checks that an enlarged value is still small enough for its diverged copies to be merged later.
     fn check_growth(&self, state_bytes: usize, memory_bytes: usize) -> Result<(), DataTypeError> {
         let Bounds { state_bytes_max, growth_bytes_max, .. } = self.bounds;
         let of = |what, bytes, max| if bytes <= max { Ok(()) } else { Err(DataTypeError::Full { what, bytes, max }) };

@@ -1,4 +1,4 @@
-//! The wasmtime engine: how guests are compiled, what bounds them, and the clock that interrupts them.
+//! Configures the wasmtime engine: compiler settings, resource limits, and deadlines through epoch interruption.
 
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
@@ -14,49 +14,51 @@ use wasmtime::{AsContext, Config, Enabled, InstanceAllocationStrategy, PoolingAl
 use wasmtime::{OutOfMemory, PoolConcurrencyLimitError, ResourceLimiter};
 use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline};
 
-/// Time between two ticks of the interrupting clock. Shorter means finer deadlines and more wake-ups of an idle node.
+/// The interval between wasmtime epoch ticks. A shorter interval gives finer deadlines, but wakes an idle node more
+/// often.
 const TICK: Duration = Duration::from_millis(5);
-/// Stack of a guest's own calls, bytes. Threads of the host have 2 MiB.
+/// The stack limit of a plugin, in bytes. Host threads have a stack of 2 MiB.
 const STACK_BYTES_MAX: usize = 256 << 10;
 /// Unmapped bytes after each memory, so that small out-of-bounds offsets fault and need no check.
 const GUARD_BYTES: u64 = 64 << 10;
-/// Addresses that are set aside for each memory: all that its code can name, so that it need not check each access.
+/// The address space reserved for each linear memory. It covers all 32-bit addresses, so accesses need no bounds
+/// checks.
 const ADDRESSES: u64 = 4 << 30;
-/// Core modules within one component. Components made from JavaScript have 13.
+/// The maximum number of core instances in one component. Components built from JavaScript have 13.
 const CORE_INSTANCES_MAX: u32 = 64;
-/// Memories, and as many tables, within one component.
+/// The maximum number of memories in one component, and also of tables.
 const MEMORIES_MAX: u32 = 4;
-/// Entries of one table: function pointers of the guest.
+/// The maximum number of entries (function pointers) in one table.
 const TABLE_ELEMENTS_MAX: usize = 10_000;
-/// How the dump of an instance's memory calls itself among the causes of an error.
+/// The text with which a core dump starts in the cause chain of a wasmtime error.
 const DUMP: &str = "wasm coredump";
-/// Of an instance's memory, what stays mapped for the next one, bytes. More is returned to the system.
+/// Bytes of an instance's memory that stay resident for the next instance. The rest is returned to the OS.
 const KEEP_BYTES: usize = 1 << 20;
-/// Of an instance's table, the same.
+/// Bytes of an instance's table that stay resident for the next instance.
 const KEEP_TABLE_BYTES: usize = 64 << 10;
-/// Resource handles of one instance. Our worlds have no resources.
+/// The maximum number of resource handles per instance. The plugin worlds define no resources.
 const HANDLES_MAX: usize = 16;
-/// Longest reason that is passed on, characters.
+/// Text from or about a plugin is truncated to this number of characters.
 const REASON_CHARS_MAX: usize = 300;
 
-/// A call whose thread gets no processor is waited for this many times longer than its deadline, at most.
+/// How often the deadline of a call is extended, at most, while its thread is starved of CPU time.
 const PATIENCE: u32 = 50;
 
-/// What a store of ours carries.
+/// The host's state for one plugin instance, kept in its wasmtime `Store`.
 pub(crate) struct Guest {
     limits: StoreLimits,
-    /// The bounds of the call that runs.
+    /// Tracks the deadline of the current call.
     overtime: Overtime,
-    /// Memory that the instance has, bytes; it never shrinks.
+    /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
-    /// What a resolver may read while it settles one conflict by its values.
+    /// The key and values that a resolver may read during a `by-value` call.
     pub(crate) siblings: Option<Siblings>,
     /// The directory of a storage engine.
     pub(crate) files: Option<Arc<dyn Files>>,
 }
 
 impl Guest {
-    /// Memory that the instance has taken, bytes.
+    /// The size of the instance's linear memory, in bytes.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
@@ -96,17 +98,17 @@ impl ResourceLimiter for Guest {
     }
 }
 
-/// Why a component gave no answer, in one line.
+/// Why a plugin call returned no result, with a one-line reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Unanswered {
-    /// The component trapped, ran out of time, or took more than it may.
+    /// The plugin trapped, timed out or exceeded a resource limit.
     Failed(String),
-    /// The node had no memory or no free slot for it. The component did nothing wrong.
+    /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
     NoRoom(String),
 }
 
 impl Unanswered {
-    /// As the error of loading the component that `source` names.
+    /// Converts the error into a load error for the component named `source`.
     pub(crate) fn at_load(self, source: &str) -> SandboxError {
         let component = source.to_owned();
         match self {
@@ -120,36 +122,36 @@ impl From<Unanswered> for String {
     fn from(unanswered: Unanswered) -> Self {
         match unanswered {
             Unanswered::Failed(reason) => reason,
-            Unanswered::NoRoom(reason) => format!("this node has no room for another instance: {reason}"),
+            Unanswered::NoRoom(reason) => format!("this node has no capacity for another instance: {reason}"),
         }
     }
 }
 
-/// Whether the system, or the pool of instances, refused what a component may have. The limits of a component are
-/// errors of other types, and so are its traps.
+/// Whether the OS or the instance pool ran out of resources. A plugin that traps or exceeds its own limits causes
+/// errors of other types.
 fn is_shortage(error: &wasmtime::Error) -> bool {
     if error.is::<PoolConcurrencyLimitError>() || error.is::<OutOfMemory>() {
         return true;
     }
-    // Errors of system calls have a type of a crate that is not ours to name, and this text.
+    // System call errors are matched by their text, because their type belongs to an indirect dependency.
     !error.is::<Trap>() && error.chain().any(|cause| cause.to_string().contains("(os error "))
 }
 
-/// The engine, and the bounds of its guests.
+/// The wasmtime engine, with the resource limits of its plugin instances.
 pub(crate) struct Engine {
     engine: wasmtime::Engine,
-    /// Calls that the node had no room for.
+    /// The number of calls that failed because the node lacked memory or a pool slot.
     shortages: AtomicU64,
     answer_bytes_max: usize,
     instance_bytes_max: usize,
 }
 
 impl Engine {
-    /// Sets the engine up and starts its clock, which stops with the engine.
+    /// Creates the engine and starts the epoch ticker thread, which exits after the engine is dropped.
     pub(crate) fn new(options: &SandboxOptions) -> Result<Self, SandboxError> {
         let broken = |error: wasmtime::Error| SandboxError::Engine(format!("{error:#}"));
         let engine = wasmtime::Engine::new(&config(options, ADDRESSES));
-        // Some systems have not so many addresses, or give a process fewer of them.
+        // Fall back to a smaller reservation on systems that have a small or restricted address space.
         let engine =
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
         start_clock(&engine).map_err(|error| SandboxError::Engine(error.to_string()))?;
@@ -157,52 +159,51 @@ impl Engine {
         Ok(Self { engine, shortages: AtomicU64::new(0), answer_bytes_max, instance_bytes_max })
     }
 
-    /// For everything that wants wasmtime's own.
     pub(crate) fn inner(&self) -> &wasmtime::Engine {
         &self.engine
     }
 
-    /// Why there is no instance within this deadline.
+    /// Classifies an error that occurred while instantiating a plugin.
     pub(crate) fn unanswered(&self, deadline: Deadline, error: &wasmtime::Error) -> Unanswered {
         self.sorted(deadline.explain(error), error)
     }
 
-    /// Why a call in this store gave no answer within this deadline.
+    /// Classifies the error of a plugin call. The reason includes the plugin's panic message, if any.
     pub(crate) fn ended(&self, deadline: Deadline, store: impl AsContext, error: &wasmtime::Error) -> Unanswered {
         self.sorted(deadline.explain_call(store, error), error)
     }
 
-    /// Tells failures of a component from shortages of the node.
+    /// Distinguishes plugin failures from resource shortages of the node. Counts and logs the shortages.
     fn sorted(&self, reason: String, error: &wasmtime::Error) -> Unanswered {
         if !is_shortage(error) {
             return Unanswered::Failed(reason);
         }
         let shortages = self.shortages.fetch_add(1, Relaxed) + 1;
-        // Now and then: every call may end so until there is room.
+        // Log only at powers of two, because every call may fail until resources are freed.
         if shortages.is_power_of_two() {
-            tracing::warn!(shortages, reason, "no room to run a plugin; requests that need it are refused as busy");
+            tracing::warn!(shortages, reason, "no capacity to run a plugin; requests that need it are refused as busy");
         }
         Unanswered::NoRoom(reason)
     }
 
-    /// Calls so far that the node had no room for.
+    /// The number of calls that failed because the node lacked memory or a pool slot.
     pub(crate) fn shortages(&self) -> u64 {
         self.shortages.load(Relaxed)
     }
 
-    /// Names the compiler, its settings and this machine: native code made under another name can't be used.
+    /// A hash of the compiler version, its settings and the target CPU. Native code with a different tag can't be used.
     pub(crate) fn code_tag(&self) -> String {
         let mut hasher = TagHasher(blake3::Hasher::new());
         self.engine.precompile_compatibility_hash().hash(&mut hasher);
         hasher.0.finalize().to_hex()[..16].to_owned()
     }
 
-    /// A store for one instance, with `deadline` running.
+    /// Creates a store for one instance with the default memory limit, and starts `deadline`.
     pub(crate) fn store(&self, deadline: Deadline) -> Store<Guest> {
         self.store_with(deadline, self.instance_bytes_max)
     }
 
-    /// The same for an instance that may take so much memory.
+    /// Creates a store for one instance with the given memory limit, and starts `deadline`.
     pub(crate) fn store_with(&self, deadline: Deadline, memory_bytes_max: usize) -> Store<Guest> {
         let limits = StoreLimitsBuilder::new()
             .memory_size(memory_bytes_max)
@@ -229,47 +230,46 @@ pub(crate) struct Deadline {
 }
 
 impl Deadline {
-    /// For what a component is asked when it is loaded. No client waits for that, and a machine that is busy with
-    /// something else must not be a reason to refuse the component.
+    /// The deadline for calls made while a plugin is loaded. It is generous because no client is waiting, and a busy
+    /// machine must not cause the plugin to be rejected.
     pub(crate) const LOADING: Self = Self::new(2_000);
 
-    /// At least `ms`, at most two ticks more.
+    /// Creates a deadline of at least `ms` milliseconds and at most two ticks more.
     pub(crate) const fn new(ms: u64) -> Self {
-        // The running tick may be about to end, so it does not count.
+        // The current tick may be about to end, so it does not count.
         let ticks = ms.div_ceil(TICK.as_millis() as u64);
         Self { ticks: if ticks == 0 { 2 } else { ticks + 1 }, ms }
     }
 
-    /// So much later.
+    /// Returns this deadline extended by `ms` milliseconds.
     pub(crate) const fn and(self, ms: u64) -> Self {
         Self::new(self.ms + ms)
     }
 
-    /// Ticks until the first look at a call.
+    /// The number of ticks until a running call is first checked.
     const fn first(self) -> u64 {
         self.ticks / 2
     }
 
-    /// Lets it run from now on, for the next call in this store.
+    /// Starts the deadline for the next call in `store`.
     pub(crate) fn start(self, store: &mut Store<Guest>) {
         store.data_mut().overtime = Overtime::of(self);
         store.set_epoch_deadline(self.first());
     }
 
-    /// Says in one line how a call in this store ended that gave no answer: with the component's own message, if it
-    /// left one.
+    /// Describes a failed call in one line, using the plugin's panic message if there is one.
     pub(crate) fn explain_call(self, store: impl AsContext, error: &wasmtime::Error) -> String {
         let left = panic_text(store, error);
         left.map_or_else(|| self.explain(error), |text| shorten(format!("the plugin stopped: {text}")))
     }
 
-    /// Says in one line how something ended that gave no answer.
+    /// Describes a trap, timeout or other wasmtime error in one line.
     pub(crate) fn explain(self, error: &wasmtime::Error) -> String {
         let reason = match error.downcast_ref::<Trap>() {
             Some(Trap::Interrupt) => format!("no answer within {} ms of work", self.ms),
             Some(trap) => trap.to_string(),
             None => {
-                // The dump of the memory is for `panic_text`, and says nothing to people.
+                // Omit the core dump: only `panic_text` needs it, and it is not human-readable.
                 let causes = error.chain().map(ToString::to_string).filter(|text| !text.starts_with(DUMP));
                 causes.collect::<Vec<_>>().join(": ")
             }
@@ -278,14 +278,15 @@ impl Deadline {
     }
 }
 
-/// Tells a guest that runs too long from one whose thread was given no processor.
+/// Distinguishes a plugin that runs too long from a plugin whose thread is starved of CPU time.
 ///
-/// What a busy machine keeps waiting has done nothing wrong, and a node would put its plugin into quarantine. So a call
-/// is looked at after half of its deadline, and is interrupted at its end only if its thread has worked meanwhile.
+/// A timeout caused by a busy machine would put an innocent plugin into quarantine. So the host samples the thread's
+/// CPU time after half of the deadline. At the deadline, the host interrupts the call only if the thread has been
+/// running since that sample.
 #[derive(Clone, Copy, Debug)]
 struct Overtime {
     deadline: Deadline,
-    /// CPU time of the thread at the first look.
+    /// The CPU time of the thread at the first check.
     since: Option<Duration>,
     looks: u32,
 }
@@ -295,11 +296,11 @@ impl Overtime {
         Self { deadline, since: None, looks: 0 }
     }
 
-    /// What becomes of a call whose thread has worked for `worked` in all.
+    /// Decides whether to interrupt the call. `worked` is the total CPU time of the calling thread.
     fn look(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first();
         let since = *self.since.get_or_insert(worked);
-        // Half of the time that is left: ticks are coarse, and the clock of a busy machine is late as well.
+        // Half of the remaining time counts as busy, because ticks are coarse and arrive late on a busy machine.
         let busy = self.looks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.looks > PATIENCE {
             return UpdateDeadline::Interrupt;
@@ -309,19 +310,19 @@ impl Overtime {
     }
 }
 
-/// Texts of a guest or about it end up in logs and answers: one line, not too long.
+/// Truncates text from or about a plugin and replaces control characters, so it is safe for logs and responses.
 pub(crate) fn shorten(text: String) -> String {
     text.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Whether these are the columns of so many rows.
+/// Checks that the end offsets `ends` split `values` into exactly `rows` rows.
 pub(crate) fn check_shape(values: &[u8], ends: &[u32], rows: usize) -> Result<(), String> {
     if ends.len() != rows {
         return Err(format!("it gave {} rows for {rows}", ends.len()));
     }
     let last = ends.last().map_or(0, |end| *end as usize);
     if !ends.is_sorted() || last != values.len() {
-        return Err(format!("its rows end at {last} of {} bytes, or overlap", values.len()));
+        return Err(format!("its rows end at offset {last} of {} bytes, or overlap", values.len()));
     }
     Ok(())
 }
@@ -337,22 +338,22 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
         .memory_reservation(addresses)
         .memory_may_move(false)
         .memory_guard_size(GUARD_BYTES)
-        // Replicas on different processors must compute the same.
+        // Replicas on different CPUs must compute identical results.
         .cranelift_nan_canonicalization(true)
         .wasm_relaxed_simd(false)
         .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(options)));
     config
 }
 
-/// The least addresses that are set aside for each memory. They cost nothing until they are used; how many of them an
-/// instance may use is for its store to say.
+/// The minimum address space to reserve for each linear memory. Reserved space costs nothing until it is used. Each
+/// store sets its own limit on how much an instance may use.
 fn slot_bytes(options: &SandboxOptions) -> usize {
     options.instance_bytes_max.max(options.data_type_bytes_max)
 }
 
 fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
     let instances = options.instances_max;
-    // Where the kernel can't tell which pages were touched, keeping memory would mean clearing all of it every time.
+    // If the kernel can't report dirty pages, keeping memory resident would mean zeroing all of it on every reuse.
     let (keep, keep_table) = match PoolingAllocationConfig::is_pagemap_scan_available() {
         true => (KEEP_BYTES, KEEP_TABLE_BYTES),
         false => (0, 0),
@@ -373,7 +374,7 @@ fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
     pool
 }
 
-/// One thread that ticks for as long as the engine lives.
+/// Starts a thread that increments the wasmtime epoch on every tick, until the engine is dropped.
 fn start_clock(engine: &wasmtime::Engine) -> std::io::Result<()> {
     let engine = engine.weak();
     let tick = move || {
@@ -386,7 +387,7 @@ fn start_clock(engine: &wasmtime::Engine) -> std::io::Result<()> {
     std::thread::Builder::new().name("plugin-clock".into()).stack_size(64 << 10).spawn(tick).map(drop)
 }
 
-/// Lets BLAKE3 hash what only implements [`Hash`]: the standard library's hasher promises nothing across versions.
+/// Feeds a [`Hash`] value into BLAKE3. The standard library's hasher is not stable across Rust versions.
 struct TagHasher(blake3::Hasher);
 
 impl Hasher for TagHasher {
@@ -400,7 +401,6 @@ impl Hasher for TagHasher {
     }
 }
 
-/// Shared by everything that makes instances.
 pub(crate) type SharedEngine = Arc<Engine>;
 
 #[cfg(test)]
@@ -420,19 +420,19 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_that_works_all_the_time_ends_with_its_deadline() {
+    fn a_plugin_that_uses_the_cpu_is_interrupted_at_its_deadline() {
         assert_eq!(looks(Duration::from_millis(15)), [true, false]);
         assert_eq!(looks(Duration::from_millis(8)), [true, false]);
     }
 
     #[test]
-    fn a_guest_that_gets_no_processor_is_waited_for_but_not_for_ever() {
+    fn a_plugin_starved_of_cpu_gets_a_bounded_number_of_extensions() {
         assert_eq!(looks(Duration::from_millis(1)).len(), 9, "interrupted after 8 ms of work");
         assert_eq!(looks(Duration::ZERO).len(), PATIENCE as usize + 2);
     }
 
     #[test]
-    fn what_the_system_refuses_is_a_shortage_and_what_a_guest_does_is_none() {
+    fn os_errors_are_shortages_and_plugin_errors_are_not() {
         let refused = wasmtime::Error::from(std::io::Error::from_raw_os_error(12)).context("failed to grow a memory");
         assert!(is_shortage(&refused), "{refused:#}");
         for guest in [wasmtime::Error::from(Trap::MemoryOutOfBounds), wasmtime::format_err!("it took too much")] {
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_thread_is_what_it_worked_and_not_what_it_slept() {
+    fn thread_cpu_time_excludes_sleep() {
         let before = ThreadTime::now();
         std::thread::sleep(Duration::from_millis(30));
         assert!(before.elapsed() < Duration::from_millis(20));

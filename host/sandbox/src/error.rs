@@ -1,46 +1,43 @@
-//! Why the sandbox refuses a plugin.
+//! Errors from opening the sandbox and loading plugins.
 
 use std::path::PathBuf;
 
-/// Why a plugin can't be loaded or run, for its author or the operator. Nothing was changed.
+/// Why a plugin can't be loaded or run. The messages address the plugin author or the operator. No state was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SandboxError {
-    /// The engine does not work on this machine with these options.
+    /// The wasmtime engine can't be created on this machine with the given options.
     #[error("plugins can't run here: {0}")]
     Engine(String),
     /// The directory for compiled code can't be used.
     #[error("the plugin directory {directory} can't be used: {reason}; make it writable for the node, or name another")]
     Directory {
-        /// Where it is.
         directory: PathBuf,
-        /// What the system said.
+        /// The error from the OS.
         reason: String,
     },
     /// The component's file can't be read.
     #[error("the component {component} can't be read: {reason}")]
     Unreadable {
-        /// Its file.
+        /// The path of the file.
         component: String,
-        /// What the system said.
+        /// The error from the OS.
         reason: String,
     },
-    /// More bytes than a component may have.
+    /// The component exceeds the size limit.
     #[error("the component {component} has {bytes} bytes, and {bytes_max} are allowed: strip it, or raise the limit")]
     TooLarge {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// What it has.
         bytes: u64,
-        /// What is allowed.
         bytes_max: usize,
     },
     /// The bytes are not a valid component.
     #[error("{component} is no valid WebAssembly component: {reason}")]
     Malformed {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// What the validator said.
+        /// The error from the validator.
         reason: String,
     },
     /// The component imports something from the host, which plugins may not do.
@@ -49,11 +46,11 @@ pub enum SandboxError {
          numbers, no files. To correct it, {fix}"
     )]
     Import {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// The first import, by its full name.
+        /// The full name of the first forbidden import.
         import: String,
-        /// What to change.
+        /// Advice for the plugin author.
         fix: &'static str,
     },
     /// The component was built for a version of its contract that this node does not support.
@@ -62,37 +59,35 @@ pub enum SandboxError {
          SDK of this release (`mks plugin new` has it), or install a release that supports it"
     )]
     OtherVersion {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
         /// The interface and version that this node supports.
         expected: &'static str,
         /// The interface and version that the component exports.
         found: String,
     },
-    /// It is a component, but not of the kind that is needed.
+    /// The component is valid, but is not the required kind of plugin.
     #[error("the component {component} is of another kind: it must export {expected}, and exports {found}")]
     WrongWorld {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// The interface that was looked for.
+        /// The required interface.
         expected: &'static str,
-        /// What is there, and where it differs.
+        /// The actual exports, or a description of the type mismatch.
         found: String,
     },
-    /// It trapped, ran out of time or memory, or described itself in a way that can't be.
+    /// The plugin trapped, timed out, ran out of memory, or returned an invalid description.
     #[error("the component {component} failed: {reason}")]
     Failed {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// How.
         reason: String,
     },
-    /// There was no memory, or no free slot, to run it. That says nothing about the component.
-    #[error("this node has no room to run the component {component} now: {reason}. Nothing was changed; try again")]
+    /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
+    #[error("this node has no capacity to run the component {component} now: {reason}. Nothing was changed; try again")]
     NoRoom {
-        /// Its name or file.
+        /// The component's name or path.
         component: String,
-        /// What was lacking.
         reason: String,
     },
     /// The limit of installed data types is reached.
@@ -104,60 +99,49 @@ pub enum SandboxError {
     /// No such built-in adapter.
     #[error("there is no built-in storage adapter `{name}`: use {known}, or the path of a component file")]
     UnknownAdapter {
-        /// What was asked for.
         name: String,
-        /// What there is.
+        /// The names of the built-in adapters and storage engines.
         known: String,
     },
-    /// The adapter does not know the option.
+    /// The config has an option that the adapter does not support.
     #[error("the storage adapter {adapter} has no option `{option}`; it knows {known}")]
     UnknownOption {
-        /// The adapter's name.
         adapter: String,
-        /// The option that was given.
         option: String,
-        /// The options that it has.
+        /// The options that the adapter supports.
         known: String,
     },
-    /// The adapter can't use the value.
+    /// The adapter rejected the value of an option.
     #[error("the storage adapter {adapter} can't use {option} = \"{value}\": it must be {expected}")]
     BadValue {
-        /// The adapter's name.
         adapter: String,
-        /// The option.
         option: String,
-        /// What was given.
         value: String,
-        /// What would be right.
+        /// A description of the valid values.
         expected: String,
     },
-    /// The adapter refused for another reason.
+    /// The adapter rejected its config for a reason that has no variant of its own.
     #[error("the storage adapter {adapter} refused: {reason}")]
     Refused {
-        /// The adapter's name.
         adapter: String,
-        /// In its own words.
         reason: String,
     },
-    /// The adapter asks for values, but lacks the interface that gets them.
+    /// The adapter requests values, but does not export the interface that receives them.
     #[error(
         "the storage adapter {adapter} asks for {sees} of all operations, but does not export {expected}. Build it as \
          a `value-adapter`, or let it ask for none"
     )]
     Interception {
-        /// The adapter's name.
         adapter: String,
-        /// What it asked for.
+        /// The data that the adapter requested: values, or keys and values.
         sees: &'static str,
-        /// The interface that it lacks.
+        /// The missing interface.
         expected: &'static str,
     },
     /// The adapter's plan is not valid.
     #[error("the plan of the storage adapter {adapter} is not valid: {reason}")]
     BadPlan {
-        /// The adapter's name.
         adapter: String,
-        /// What is wrong with it.
         reason: String,
     },
 }

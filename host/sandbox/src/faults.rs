@@ -1,12 +1,12 @@
-//! How often the code of keyspaces failed lately, and when that is too often.
+//! A circuit breaker that suspends a resolver or data type after repeated failures.
 //!
-//! A failure never decides, so code that always fails loses nothing; but each endless loop costs its deadline. After
-//! failures on [`FAULTS_MAX`] different keys within [`WINDOW`] a node stops asking by itself, until the cluster has
-//! decided what to do. Operations on data types must fail for [`CONNECTIONS_MIN`] connections: one client, or one bad
-//! value, does not stop the code for all others.
+//! A failed call never decides a conflict, so a failing plugin loses no data. But each endless loop costs a full
+//! deadline. After failures on [`FAULTS_MAX`] different keys within [`WINDOW`], the node stops calling the plugin until
+//! the cluster decides what to do. Failed operations on a data type must also come from [`CONNECTIONS_MIN`]
+//! connections. So one client or one bad value can't suspend the plugin for all clients.
 //!
-//! Code that answers, but slowly, keeps all keyspaces waiting: a store has one writer. So much of its time within a
-//! second is a failure as well.
+//! A slow plugin delays all keyspaces, because the store has one writer thread. So slow calls that use more than
+//! [`SLOW_MAX`] of CPU time within a second also count as a failure.
 
 use cpu_time::ThreadTime;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,52 +14,52 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Keys on which it may fail within [`WINDOW`] before it is no longer asked.
+/// A plugin is suspended when it fails on this number of different keys within [`WINDOW`].
 pub(crate) const FAULTS_MAX: usize = 5;
-/// Connections whose operations must have failed, where it is known whose they were.
+/// Failures caused by client operations suspend a plugin only if they come from at least this number of connections.
 const CONNECTIONS_MIN: usize = 2;
-/// See [`FAULTS_MAX`].
+/// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Work of slow calls within [`SECOND`] that is a failure.
+/// Slow calls count as one failure if their total CPU time within [`SECOND`] exceeds this limit.
 const SLOW_MAX: Duration = Duration::from_millis(250);
-/// See [`SLOW_MAX`].
+/// The sliding window in which the CPU time of slow calls is added up.
 const SECOND: Duration = Duration::from_secs(1);
-/// A call with less work is not slow, however many there are of them: what is written much is much work.
+/// A call with less CPU time is never slow. Many fast calls indicate a high write rate, not a slow plugin.
 const SLOW: Duration = Duration::from_millis(1);
-/// One call settles all conflicts of a commit: for each so many of them it may take [`SLOW`].
+/// One call resolves all conflicts of a commit, so the call may take [`SLOW`] for each group of this many conflicts.
 const CONFLICTS: usize = 100;
 
-/// See the [module](self).
+/// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    /// The same as whether there is a reason, for those who only want to know that.
+    /// Whether `Recent::reason` is set. Readers can check this flag without taking the lock.
     suspended: AtomicBool,
     lately: Mutex<Lately>,
 }
 
-/// Whose call failed.
+/// The keys and the client connection that a failed call is attributed to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Blame<'a> {
-    /// Hashes of the keys that it was about; empty: not known.
+    /// The hashes of the keys in the call. Empty if the keys are unknown.
     pub(crate) keys: &'a [u64],
-    /// The connection that asked for it, if one did.
+    /// The client connection that caused the call, if any.
     pub(crate) connection: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Lately {
-    /// When it failed, and on which keys. No two of them have a key in common.
+    /// The time and the keys of each recent failure. No two entries have a key in common.
     failures: VecDeque<(Instant, Vec<u64>)>,
-    /// Connections whose calls failed, and when they last did.
+    /// The connections with failed calls, and the time of each connection's latest failure.
     connections: BTreeMap<u64, Instant>,
-    /// When slow calls ended, and how much work they were.
+    /// The end time and the CPU time of each recent slow call.
     slow: VecDeque<(Instant, Duration)>,
     reason: Option<String>,
 }
 
 impl Faults {
-    /// Another failure, at `now`.
+    /// Records a failure at `now`, and suspends the plugin if the thresholds are reached.
     pub(crate) fn note(&self, now: Instant, Blame { keys, connection }: Blame<'_>, reason: &str) {
         let (mut lately, is_late) = (self.lately(), |then: &Instant| now.saturating_duration_since(*then) >= WINDOW);
         let Lately { failures, connections, .. } = &mut *lately;
@@ -82,20 +82,19 @@ impl Faults {
         }
     }
 
-    /// Makes a call about so many conflicts for which others wait, and notes how much work it was. Time in which the
-    /// thread was given no processor does not count.
+    /// Runs `call`, which handles `conflicts` conflicts and blocks the writer thread, and records its CPU time.
     pub(crate) fn watch<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         let (begun, work) = (Instant::now(), ThreadTime::now());
         let answer = call();
         let now = Instant::now();
-        // Nobody works for longer than it takes, and the thread's own clock is a call into the system.
+        // CPU time can't exceed wall time, so fast calls skip the system call that reads the thread's CPU clock.
         if now.saturating_duration_since(begun) >= SLOW {
             self.note_work(now, conflicts, work.elapsed());
         }
         answer
     }
 
-    /// A call that others waited for ended at `now`.
+    /// Records the CPU time of a call that ended at `now`. Too much time in slow calls counts as a failure.
     fn note_work(&self, now: Instant, conflicts: usize, work: Duration) {
         if work < SLOW * (conflicts / CONFLICTS).max(1) as u32 {
             return;
@@ -116,17 +115,16 @@ impl Faults {
         );
     }
 
-    /// It is not asked any more.
     pub(crate) fn is_suspended(&self) -> bool {
         self.suspended.load(Ordering::Acquire)
     }
 
-    /// Why it is not asked any more.
+    /// Why the plugin is suspended, or `None` if it is not.
     pub(crate) fn reason(&self) -> Option<String> {
         if self.is_suspended() { self.lately().reason.clone() } else { None }
     }
 
-    /// It may be asked again, and starts anew.
+    /// Resumes the plugin and clears its failure history.
     pub(crate) fn forgive(&self) {
         *self.lately() = Lately::default();
         self.suspended.store(false, Ordering::Release);
@@ -142,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_failures_in_a_short_time_are_too_many() {
+    fn only_five_failures_within_a_minute_suspend_a_plugin() {
         let (faults, begin) = (Faults::default(), Instant::now());
         for i in 0..20 {
             faults.note(begin + WINDOW * i / 4, Blame::default(), "it trapped");
@@ -161,7 +159,7 @@ mod tests {
         assert!(!faults.is_suspended());
     }
 
-    /// Whether code is suspended after these failures, each on some keys and of a connection.
+    /// Whether a plugin is suspended after these failures, each given as (keys, connection).
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {
@@ -171,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_or_one_key_does_not_stop_the_code_for_all_others() {
+    fn one_client_or_one_key_does_not_suspend_a_plugin() {
         assert!(!suspends_for((0..100).map(|i| (vec![7, 100 + i], None))), "the same key each time");
         assert!(suspends_for((0..5).map(|i| (vec![i, 100 + i], None))));
         assert!(!suspends_for((0..100).map(|i| (vec![i], Some(1)))), "one connection");
@@ -180,8 +178,8 @@ mod tests {
         assert!(suspends_for((0..100).map(|i| (vec![i], Some(1))).chain([(vec![99], Some(2))])));
     }
 
-    /// Why code is suspended after a minute with so many calls in each second, each of them about so many conflicts and
-    /// so much work.
+    /// Simulates a minute with `calls` calls per second, each with `conflicts` conflicts and `work` CPU time. Returns
+    /// the reason if the plugin ends up suspended.
     fn suspends(calls: u32, conflicts: usize, work: Duration) -> Option<String> {
         let (faults, begin) = (Faults::default(), Instant::now());
         for i in 0..calls * 60 {
@@ -191,19 +189,19 @@ mod tests {
     }
 
     #[test]
-    fn only_slow_calls_that_take_much_of_many_seconds_are_too_much() {
+    fn only_sustained_slow_calls_suspend_a_plugin() {
         let ms = Duration::from_millis;
         assert_eq!(suspends(12, 1, ms(20)), None, "240 ms of each second");
-        assert_eq!(suspends(5_000, 1, ms(1) / 8), None, "none of them is slow");
+        assert_eq!(suspends(5_000, 1, ms(1) / 8), None, "no single call is slow");
         assert_eq!(suspends(100, 1_000, ms(9)), None, "9 us for each conflict");
         for (calls, conflicts, work) in [(13, 1, ms(20)), (6, 0, ms(50)), (300, 199, ms(1)), (100, 1_000, ms(10))] {
-            let reason = suspends(calls, conflicts, work).expect("it takes more than a quarter");
+            let reason = suspends(calls, conflicts, work).expect("slow calls take more than 250 ms per second");
             assert!(reason.contains("5 failures within a minute") && reason.contains("it is slow"), "{reason}");
         }
         let (faults, begin) = (Faults::default(), Instant::now());
         for second in 0..FAULTS_MAX as u32 - 1 {
             (0..13).for_each(|_| faults.note_work(begin + SECOND * second, 1, ms(20)));
         }
-        assert!(!faults.is_suspended(), "a burst ends");
+        assert!(!faults.is_suspended(), "a short burst must not suspend the plugin");
     }
 }

@@ -1,11 +1,11 @@
-//! Components with a JavaScript engine that rounds numbers.
+//! Detects components whose embedded JavaScript engine rounds 64-bit integers.
 //!
-//! `componentize-qjs` before 0.5 hands 64-bit numbers to JavaScript as doubles. Timestamps of live clusters are so
-//! large that a double can't tell apart 16 neighbours, so a rule may keep the earlier of two writes.
+//! `componentize-qjs` before 0.5 passes 64-bit integers to JavaScript as doubles. Real timestamps are so large that 16
+//! adjacent values round to the same double. A resolver may then keep the earlier of two writes.
 
-/// How the engine's library names itself in its error messages, up to its minor version.
+/// The engine's source path, up to the minor version, as it appears in the error messages embedded in a component.
 const LIBRARY: &[u8] = b"/rquickjs-core-0.";
-/// The first minor version with exact numbers.
+/// The first minor version of `rquickjs-core` that keeps 64-bit integers exact.
 const EXACT: u32 = 14;
 
 /// Whether a component must be built again, with a JavaScript engine that keeps 64-bit numbers exact.
@@ -21,7 +21,7 @@ mod tests {
     use super::rounds_numbers;
 
     #[test]
-    fn only_engines_that_round_are_found() {
+    fn only_javascript_engines_that_round_are_detected() {
         for (text, rounds) in [
             ("registry/rquickjs-core-0.13.0/src/value/array.rs", true),
             ("registry/rquickjs-core-0.9.0/src/result.rs", true),

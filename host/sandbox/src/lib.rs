@@ -1,19 +1,21 @@
-//! Where WebAssembly components run: resolvers, which settle conflicts, data types, which clients change by operations,
-//! storage adapters, which configure engines and may see the values on their way to one, and storage engines.
+//! The WebAssembly sandbox that runs plugins: resolvers, data types, storage adapters and storage engines.
 //!
-//! **What is absent:** stores, networks, async. `wasmtime` is named in this crate and nowhere else in the workspace.
+//! This crate has no dependency on the store, the network or an async runtime. No other crate in the workspace uses
+//! `wasmtime`.
 //!
-//! Rules that hold for every component, however it came here:
-//! - It imports nothing, but for resolvers that read the values they are asked about, and storage engines, which have
-//!   one directory of files. What asks for a clock, random numbers or other files is refused when it is loaded.
-//! - A call has a deadline, its memory, tables, stack and answer have a cap, and an instance that trapped or ran out of
-//!   time is thrown away. A failure is an error for the caller and never decides anything.
-//! - Native code is compiled here, never taken from elsewhere. It is cached by content and engine, and checked against
-//!   a fingerprint before it is used again.
+//! These rules hold for built-in and uploaded plugins alike:
+//! - A plugin gets no capabilities, with two exceptions. A resolver may read the values of the conflict that it is
+//!   resolving, and a storage engine gets one directory. The loader rejects a plugin that imports a clock, random
+//!   numbers or other files.
+//! - Every call has a deadline, and limits on memory, tables, stack and output size. The host discards an instance that
+//!   traps or times out. A failed call returns an error to the caller and never decides a conflict.
+//! - Native code is always compiled locally. It is cached by content hash and wasmtime configuration, and verified
+//!   against a fingerprint before reuse.
 //!
-//! [`Sandbox`] is the way in; it implements [`mks_logic::port::Resolve`] and [`mks_logic::port::DataTypes`], and a
-//! [`ValueAdapter`] implements [`mks_logic::port::Adapt`], a [`StorageEngine`] [`mks_logic::port::StartEngine`].
-//! [`check`] holds a component against the laws that make replicas agree. [`toolchain`] finds the compiler of plugins.
+//! [`Sandbox`] is the entry point, and implements [`mks_logic::port::Resolve`] and [`mks_logic::port::DataTypes`].
+//! [`ValueAdapter`] implements [`mks_logic::port::Adapt`], and [`StorageEngine`] implements
+//! [`mks_logic::port::StartEngine`]. [`check`] tests a plugin against the laws that make replicas converge.
+//! [`toolchain`] finds the compiler for plugins.
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 

@@ -1,5 +1,4 @@
-//! From bytes to a component that may run: size, validity, imports, kind, and native code from the cache or the
-//! compiler.
+//! Loads components: checks size, validity and imports, and takes native code from the cache or compiles it.
 
 mod extent;
 
@@ -13,9 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::component::types::{ComponentInstance, ComponentItem};
 use wasmtime::component::{Component, Linker};
 
-/// Packages whose interfaces may be imported as long as they hold types only.
+/// The prefix of this project's WIT packages. A plugin may import their interfaces if those contain only types.
 const OWN_PACKAGES: &str = "my-key-store:";
-/// Longest name or version by which a component describes itself, bytes.
+/// The maximum length of a plugin's name or version, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
 /// A component whose imports were audited.
@@ -24,12 +23,12 @@ pub(crate) struct Loaded {
     pub(crate) hash: blake3::Hash,
 }
 
-/// An interface of our contracts, with the version that this node knows.
+/// The name of a plugin interface, with the version that this node supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Interface(pub(crate) &'static str);
 
 impl Interface {
-    /// The name without its version, and the part of the version within which additions are compatible.
+    /// Splits an interface name into the unversioned name and its semver compatibility prefix, such as `0.1` or `1`.
     fn parts(name: &str) -> (&str, &str) {
         let (name, version) = name.split_once('@').unwrap_or((name, ""));
         let compatible = version.match_indices('.').map(|(at, _)| at).nth(usize::from(version.starts_with("0.")));
@@ -41,7 +40,7 @@ impl Interface {
         Self::parts(self.0) == Self::parts(other)
     }
 
-    /// The same in any version.
+    /// Whether an import or export is this interface, in any version.
     pub(crate) fn is_of_same_name(self, other: &str) -> bool {
         Self::parts(self.0).0 == Self::parts(other).0
     }
@@ -51,7 +50,7 @@ impl Interface {
     }
 }
 
-/// Loads components and counts how.
+/// Loads components, and counts compilations and cache hits.
 pub(crate) struct Loader {
     engine: SharedEngine,
     cache: Cache,
@@ -73,17 +72,16 @@ impl Loader {
         Ok((loader, state))
     }
 
-    /// Components compiled, and components found in the cache.
+    /// Returns the number of compilations and the number of cache hits.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.compiled.load(Relaxed), self.cache_hits.load(Relaxed))
     }
 
-    /// Most bytes of one.
     pub(crate) fn component_bytes_max(&self) -> usize {
         self.component_bytes_max
     }
 
-    /// Reads a component's file, whose size is checked first.
+    /// Reads a component from a file, after checking the file's size.
     pub(crate) fn read(&self, path: &Path) -> Result<Vec<u8>, SandboxError> {
         let name = path.display().to_string();
         let unreadable =
@@ -96,7 +94,8 @@ impl Loader {
         std::fs::read(path).map_err(unreadable)
     }
 
-    /// Makes a component out of bytes. `name` is how errors call it; of the imports only `allowed` may have functions.
+    /// Loads a component and audits its imports. `name` appears in errors. `allowed` lists the permitted host
+    /// interfaces.
     pub(crate) fn load(&self, name: &str, bytes: &[u8], allowed: &[Interface]) -> Result<Loaded, SandboxError> {
         self.check_size(name, bytes.len() as u64)?;
         let hash = blake3::hash(bytes);
@@ -108,12 +107,12 @@ impl Loader {
         Ok(Loaded { component, hash })
     }
 
-    /// Removes the native code of a component that nobody needs any more.
+    /// Evicts the native code of an unused component from the cache.
     pub(crate) fn forget(&self, hash: &blake3::Hash) {
         self.cache.remove(hash);
     }
 
-    /// Why a component is not of the kind that was looked for.
+    /// Builds the error for a component that does not export `expected` with the right version and types.
     pub(crate) fn wrong_world(
         &self,
         name: &str,
@@ -137,20 +136,21 @@ impl Loader {
         SandboxError::WrongWorld { component: name.to_owned(), expected: expected.0, found: shorten(found) }
     }
 
-    /// The names of what a component exports.
+    /// The names of a component's exports.
     pub(crate) fn exports(&self, component: &Component) -> Vec<String> {
         component.component_type().exports(self.engine.inner()).map(|(export, _)| export.to_owned()).collect()
     }
 
-    /// The names of what it imports, types included.
+    /// The names of a component's imports, including types.
     pub(crate) fn imports(&self, component: &Component) -> Vec<String> {
         component.component_type().imports(self.engine.inner()).map(|(import, _)| import.to_owned()).collect()
     }
 
-    /// Links only what plugins print by: what survived the audit imports nothing else that would need it.
+    /// Creates a linker with only the debug `print` import. Callers add the other imports that their plugin kind may
+    /// use.
     pub(crate) fn linker<T: 'static>(&self) -> Linker<T> {
         let mut linker = Linker::new(self.engine.inner());
-        // It fails for a name that is taken, and there is none.
+        // Linking fails only for duplicate names, and the linker is empty.
         drop(author::link(&mut linker));
         linker
     }
@@ -198,7 +198,8 @@ impl Loader {
         Ok(component)
     }
 
-    /// Refuses every import but interfaces of our own that hold types only, which give no authority, and `allowed`.
+    /// Rejects all imports except `allowed`, the debug interface, types, and this project's type-only interfaces. Types
+    /// grant no capabilities.
     pub(crate) fn audit(&self, name: &str, component: &Component, allowed: &[Interface]) -> Result<(), SandboxError> {
         let kind = component.component_type();
         for (import, item) in kind.imports(self.engine.inner()) {
@@ -221,14 +222,14 @@ impl Loader {
         Ok(())
     }
 
-    /// The first thing in an interface that is more than a type.
+    /// The name of the first item in an interface that is not a plain type.
     fn first_item(&self, instance: &ComponentInstance) -> Option<String> {
         let mut exports = instance.exports(self.engine.inner());
         exports.find(|(_, item)| !matches!(item.ty, ComponentItem::Type(_))).map(|(name, _)| name.to_owned())
     }
 }
 
-/// What to do about an import that is refused.
+/// Returns advice for the plugin author on how to remove a forbidden import.
 fn fix(import: &str) -> &'static str {
     if import.starts_with("wasi:") {
         "build Rust for wasm32-unknown-unknown instead of wasm32-wasip1 or -wasip2; stub WASI out in other languages \
@@ -240,12 +241,12 @@ fn fix(import: &str) -> &'static str {
     }
 }
 
-/// The fifth to eighth byte tell modules (version 1, layer 0) from components (layer 1).
+/// The fifth to eighth bytes distinguish core modules (version 1, layer 0) from components (layer 1).
 fn is_core_module(bytes: &[u8]) -> bool {
     bytes.starts_with(b"\0asm\x01\0\0\0")
 }
 
-/// Checks how a component describes itself: its name becomes a label of metrics.
+/// Validates the name and version that a plugin reports. The name becomes a metric label.
 pub(crate) fn check_info(component: &str, name: &str, version: &str) -> Result<(), SandboxError> {
     let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
@@ -262,7 +263,7 @@ mod tests {
     use super::Interface;
 
     #[test]
-    fn versions_that_only_add_are_the_same_interface() {
+    fn semver_compatible_versions_match_the_interface() {
         let ours = Interface("my-key-store:resolver/resolve@0.1.1");
         for compatible in ["my-key-store:resolver/resolve@0.1.0", "my-key-store:resolver/resolve@0.1.12"] {
             assert!(ours.names(compatible) && !ours.is_other_version(compatible), "{compatible}");

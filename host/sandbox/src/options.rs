@@ -1,41 +1,42 @@
-//! The bounds of a sandbox.
+//! The options and resource limits of the sandbox.
 
 use std::path::PathBuf;
 
-/// How to open a [`crate::Sandbox`]. Every field has a default; only `directory` is usually given.
+/// The options of a [`crate::Sandbox`]. Every field has a default, and callers usually set only `directory`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SandboxOptions {
-    /// The sandbox's own directory, for compiled code. Made when it is missing; emptied of what is not its own.
+    /// The directory for cached native code, created if missing. The sandbox deletes unknown files from its cache.
     pub directory: PathBuf,
-    /// A resolver that has not answered a batch after this is interrupted, milliseconds. Rounded up to the next tick of
-    /// the clock, and one tick more. Time in which its thread was given no processor does not count.
+    /// The deadline for a resolver to process one batch, in milliseconds. It is rounded up to the next clock tick, plus
+    /// one tick. Time in which the thread is starved of CPU does not count.
     pub resolver_deadline_ms: u64,
-    /// The same for one call of a storage adapter, when the node starts.
+    /// The deadline for one call of a storage adapter while the node starts, in milliseconds.
     pub adapter_deadline_ms: u64,
-    /// The same for the values of one group commit, or of one page of a scan, about 1 MiB at most.
+    /// The deadline for an adapter to transform one group commit or one page of a scan (up to about 1 MiB), in
+    /// milliseconds.
     pub values_deadline_ms: u64,
-    /// The same for one call of a storage engine, but for the one that opens it.
+    /// The deadline for one call of a storage engine other than `open`, in milliseconds.
     pub engine_deadline_ms: u64,
-    /// The same for one call of a data type about states of a few bytes; large ones may take longer.
+    /// The deadline for one call of a data type, in milliseconds. Calls with large states get more time.
     pub data_type_deadline_ms: u64,
-    /// Most bytes of one operation of a data type, and of a state that an operation makes larger.
+    /// The size limit for an operation on a data type, and for a state that an operation enlarges, in bytes.
     pub state_bytes_max: usize,
-    /// Most memory of one instance of a data type, bytes; a multiple of 64 KiB. An operation that makes a value larger
-    /// may take `instance_bytes_max` of it. The rest is there to join copies of such values.
+    /// The memory limit of a data type instance, in bytes; a multiple of 64 KiB. An operation that enlarges a value may
+    /// use only `instance_bytes_max`. The rest is reserved for merging diverged copies of such values.
     pub data_type_bytes_max: usize,
-    /// Data types that can be installed.
+    /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,
-    /// Most versions of one batch of conflicts.
+    /// The maximum number of versions in one batch of conflicts.
     pub batch_rows_max: usize,
-    /// Largest component, bytes.
+    /// The size limit for a component, in bytes.
     pub component_bytes_max: usize,
-    /// Most memory of one instance, bytes; a multiple of 64 KiB.
+    /// The memory limit of one instance, in bytes; a multiple of 64 KiB.
     pub instance_bytes_max: usize,
-    /// Instances that live at the same time, warm ones included. Beyond it a call fails.
+    /// The maximum number of live instances, including idle warm instances. A call that needs another instance fails.
     pub instances_max: u32,
-    /// Resolvers that can be installed beside the built-in ones.
+    /// The maximum number of installed resolvers, not counting built-in resolvers.
     pub resolvers_max: usize,
-    /// Bytes that one answer may take on the host's side.
+    /// The maximum host memory that the output of one call may occupy, in bytes.
     pub answer_bytes_max: usize,
 }
 

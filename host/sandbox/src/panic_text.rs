@@ -1,19 +1,19 @@
-//! The message with which a component ended: of a Rust panic, of a JavaScript error, or of `mks_fail` in C.
+//! Extracts a plugin's panic message: from a Rust panic, a JavaScript error, or `mks_fail` in C.
 //!
-//! A component has no import that could write. So its SDK leaves the message in its own memory, between two marks, and
-//! the sandbox searches the memory after a trap.
+//! The SDK writes the message into the plugin's own memory, between two markers, so no import is needed. After a trap,
+//! the sandbox searches the memory for the markers.
 
 use wasmtime::{AsContext, Trap, WasmCoreDump};
 
-/// The marks are control characters, which a message does not have.
+/// The start marker. Both markers use control characters, which do not occur in messages.
 const BEGIN: &[u8] = b"\x01mks-panic\x02";
 const END: u8 = 3;
-/// The longest message that is read, bytes.
+/// The maximum length of a panic message, in bytes. Longer messages are truncated.
 const BYTES_MAX: usize = 2_000;
 
-/// The message that a component left before it trapped with this error.
+/// Returns the message that a plugin wrote before it trapped with `error`.
 pub(crate) fn panic_text(store: impl AsContext, error: &wasmtime::Error) -> Option<String> {
-    // A call that takes too long has said nothing.
+    // A call that timed out has written no message.
     let dump =
         error.downcast_ref::<WasmCoreDump>().filter(|_| !matches!(error.downcast_ref(), Some(Trap::Interrupt)))?;
     dump.memories().iter().find_map(|memory| find(memory.data(&store)))
@@ -27,7 +27,7 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // The marks are also in the code that writes them, without a message.
+            // The markers also occur as constants of the SDK, with no message between them.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_found_between_its_marks() {
+    fn a_panic_message_is_found_between_its_markers() {
         let long = "a".repeat(BYTES_MAX + 50);
         for (memory, found) in [
             ("\0\0\x01mks-panic\x02no item: 7\x03\0".to_owned(), Some("no item: 7")),

@@ -1,4 +1,4 @@
-//! What storage adapters are given, and the plan that they make for a native engine.
+//! The input of a storage adapter, and its output: a plan for a native storage engine.
 
 use mks_logic::port::ResolverHash as ContentHash;
 use std::fmt;
@@ -7,16 +7,16 @@ use std::path::PathBuf;
 /// Where an adapter comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdapterSource {
-    /// Part of this binary: `fjall`, `rocksdb`, `compress`, `encrypt`, or the engine `bitcask`.
+    /// A built-in plugin: `fjall`, `rocksdb`, `compress`, `encrypt`, or the storage engine `bitcask`.
     Builtin(&'static str),
     /// A component file.
     Path(PathBuf),
 }
 
-/// What the node is to open. Checked: it can be followed as it is.
+/// The storage engine that the node should open, with validated settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoragePlan {
-    /// The engine's name: `fjall`, `rocksdb` or `memory`. Whether this binary has it is for the caller to see.
+    /// The engine's name: `fjall`, `rocksdb` or `memory`. The caller must check that this binary includes the engine.
     pub engine: String,
     /// The adapter's name.
     pub adapter: String,
@@ -24,42 +24,39 @@ pub struct StoragePlan {
     pub version: String,
     /// The content hash (BLAKE3) of the adapter.
     pub hash: ContentHash,
-    /// The engine's settings.
     pub tuning: Tuning,
 }
 
-/// Settings that every engine has, by what they mean.
+/// Settings that apply to all native storage engines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// Cache of blocks read from disk, bytes.
+    /// The size of the block cache, in bytes.
     pub cache_bytes: u64,
-    /// A memtable is flushed to disk when it holds this much, bytes. At most seven are full at any time.
+    /// The size at which a memtable is flushed to disk, in bytes. At most seven memtables are full at any time.
     pub memtable_bytes: u64,
-    /// Values of at least this size are stored apart from their keys, bytes. `None`: never.
+    /// Values of at least this many bytes are stored apart from their keys. `None` disables key-value separation.
     pub separate_values_from: Option<u32>,
-    /// How blocks on disk are packed.
     pub compression: Compression,
     /// Threads for flushing and compaction, at least 2.
     pub workers: u32,
 }
 
-/// How blocks on disk are packed.
+/// The compression of blocks on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Compression {
-    /// Not at all.
     None,
-    /// LZ4.
     Lz4,
 }
 
-/// What the operator wrote for an adapter.
+/// The operator's configuration of a storage adapter.
 #[derive(Clone, Default)]
 pub struct AdapterConfig {
-    /// Names and values.
+    /// The options, as name-value pairs.
     pub options: Vec<(String, String)>,
-    /// Contents of files, by the names that the config gives them. They are handed to the adapter and shown nowhere.
+    /// The contents of the secret files, by their names in the config. Only the adapter receives them; they are never
+    /// logged.
     pub secrets: Vec<(String, Vec<u8>)>,
-    /// What cache and memtables may take, bytes.
+    /// The memory limit for cache and memtables, in bytes.
     pub memory_budget: u64,
 }
 
@@ -69,11 +66,10 @@ impl fmt::Debug for AdapterConfig {
     }
 }
 
-/// What an adapter calls itself.
+/// The name and version that an adapter reports.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdapterInfo {
-    /// Its name.
     pub name: String,
-    /// Its version, for people.
+    /// The human-readable version.
     pub version: String,
 }

@@ -1,4 +1,4 @@
-//! Resolvers and data types that are asked to see what they would say, where nothing depends on it.
+//! Dry runs of resolvers and data types, for shadow plugins whose results decide nothing.
 
 use crate::sandbox::Sandbox;
 use bytes::Bytes;
@@ -9,13 +9,12 @@ use mks_logic::port::{
 use mks_logic::time::Hlc;
 use std::sync::Arc;
 
-/// The resolvers and data types of a sandbox under the same bounds, where failures do not count towards a quarantine:
-/// what fails here may go on where it does not.
+/// Calls a sandbox's resolvers and data types with the normal limits, but failures do not count towards a quarantine.
+/// So a plugin that fails as a shadow keeps running in the keyspaces that really use it.
 #[derive(Clone, Debug)]
 pub struct Rehearsal(Arc<Sandbox>);
 
 impl Rehearsal {
-    /// Of those of this one.
     #[must_use]
     pub const fn new(sandbox: Arc<Sandbox>) -> Self {
         Self(sandbox)

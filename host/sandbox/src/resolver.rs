@@ -1,4 +1,4 @@
-//! Resolvers: the component, its instances, and the check of its answers.
+//! Runs conflict resolvers: loads the plugin, manages its instances and validates its output.
 
 use crate::bindings::resolver::resolve::{self, Columns as Batch};
 use crate::bindings::resolver::{settle, siblings};
@@ -18,62 +18,63 @@ use wasmtime::component::{HasSelf, InstancePre, Linker};
 
 /// The interface that makes a component a resolver.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve@0.1.1");
-/// The interface of those that look at values.
+/// The interface of resolvers that inspect values.
 const SETTLE: Interface = Interface("my-key-store:resolver/settle@0.1.1");
-/// What they import for that.
+/// The import through which a resolver reads values.
 pub(crate) const SIBLINGS: Interface = Interface("my-key-store:resolver/siblings@0.1.1");
-/// The answer "keep them all" of the contract.
+/// The `by-metadata` result that keeps all versions.
 const KEEP_ALL: u32 = 0xFFFF_FFFE;
-/// The answer "ask by value".
+/// The `by-metadata` result that requests a `by-value` call.
 const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
-/// Idle instances that one built-in resolver keeps, one for each thread that settles at the same time.
+/// The maximum number of idle instances per built-in resolver. Each thread that resolves concurrently needs one.
 const WARM_MAX: usize = 8;
 
-/// When a resolver wants to be asked.
+/// When a resolver runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// By every owner, as soon as versions meet.
+    /// On every replica, as soon as the replica has concurrent versions.
     AtWrite,
-    /// For a reader; the store keeps the siblings.
+    /// When a client reads the key. The replicas keep the siblings.
     AtRead,
 }
 
-/// An answer about one conflict whose values were seen.
+/// The result of resolving one conflict by its values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Keep this version alone: its position, from 0.
+    /// Keep only the version at this zero-based index.
     Keep(u32),
-    /// Keep these, at least one, in ascending order.
+    /// Keep the versions at these indexes. The list is ascending and not empty.
     KeepSome(Vec<u32>),
-    /// Keep all of them.
+    /// Keep all versions.
     KeepAll,
     /// A new value, to be stored under the union of all dots.
     Merged(Vec<u8>),
 }
 
-/// An answer from what is known about versions.
+/// The result of resolving one conflict by the metadata of its versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Answer {
     Verdict(Verdict),
-    /// Only by resolvers that look at values.
+    /// The resolver needs the values. Only resolvers that inspect values may return this result.
     AskByValue,
 }
 
-/// Whether an instance serves again.
+/// Whether a resolver's instances are reused between calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reuse {
-    /// Stateless by our own word: the built-in resolvers.
+    /// Reuse instances. Only for the built-in resolvers, which are known to be stateless.
     Warm,
-    /// A fresh instance for every batch, so that no answer depends on what was asked before.
+    /// Create a fresh instance for every batch, so that no result depends on earlier calls.
     Never,
 }
 
-/// A call about values may take a millisecond more for so many bytes of them. At read only the reader waits for it, at
-/// write the store's one writer. A merge of JSON objects takes a third of the time at read, if it is in JavaScript.
+/// The deadline of a `by-value` call grows by one millisecond per this many bytes of values. The write rate is
+/// stricter, because the call blocks the only writer thread and not just one reader. A JSON merge in JavaScript uses a
+/// third of the time allowed at read.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
-/// A resolver that is ready to be asked.
+/// A loaded resolver plugin.
 pub struct Resolver {
     pub(crate) hash: ResolverHash,
     name: String,
@@ -81,16 +82,17 @@ pub struct Resolver {
     engine: SharedEngine,
     component: InstancePre<Guest>,
     resolve: resolve::GuestIndices,
-    /// Of resolvers that look at values.
+    /// Set if the resolver inspects values.
     settle: Option<settle::GuestIndices>,
     moment: Moment,
     deadline: Deadline,
     batch_rows_max: usize,
-    /// See [`Bounds::merge_bytes_max`].
+    /// The limit on the total size of the siblings in one merge, in bytes.
     pub(crate) merge_bytes_max: usize,
-    /// Lock-free, and only ever holds instances whose last call went well. `None` for [`Reuse::Never`].
+    /// A lock-free pool of idle instances whose last call succeeded. `None` for [`Reuse::Never`].
     warm: Option<ArrayQueue<Instance>>,
-    /// Part of a binary, this one or another: it was checked with it, and nobody could take it away.
+    /// Whether the plugin is built into this or another node's binary. Built-in plugins are tested with their release
+    /// and can't be removed, so they are never suspended.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -107,18 +109,18 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// Memory that it has taken, bytes.
+    /// The size of the instance's linear memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.store.data().memory_bytes()
     }
 }
 
-/// What bounds a resolver's calls.
+/// The resource limits of a resolver's calls.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) deadline: Deadline,
     pub(crate) batch_rows_max: usize,
-    /// A node does not ask a resolver about siblings that have more bytes together.
+    /// The node does not call a resolver for siblings whose total size exceeds this limit.
     pub(crate) merge_bytes_max: usize,
 }
 
@@ -129,7 +131,7 @@ impl std::fmt::Debug for Resolver {
 }
 
 impl Resolver {
-    /// Loads a component and asks it who it is. `source` is how errors call it.
+    /// Loads a resolver and reads its name and version. `source` names the component in error messages.
     pub(crate) fn load(
         engine: &SharedEngine,
         loader: &Loader,
@@ -185,37 +187,38 @@ impl Resolver {
         Ok(resolver)
     }
 
-    /// What it calls itself.
+    /// The name that the plugin reports.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its version, for people.
+    /// The plugin's human-readable version.
     #[must_use]
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// BLAKE3 of the component.
+    /// The BLAKE3 hash of the component.
     #[must_use]
     pub fn hash(&self) -> ResolverHash {
         self.hash
     }
 
-    /// When it wants to be asked.
+    /// Whether the resolver runs at write time or at read time.
     #[must_use]
     pub fn moment(&self) -> Moment {
         self.moment
     }
 
-    /// Whether it may ask for values.
+    /// Whether the resolver can inspect values.
     #[must_use]
     pub fn sees_values(&self) -> bool {
         self.settle.is_some()
     }
 
-    /// One verdict per conflict. A conflict whose values it wants to see keeps all versions.
+    /// Returns one verdict per conflict, based on metadata. If the resolver needs a conflict's values, all versions are
+    /// kept.
     pub(crate) fn settle(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         self.may_ask()?;
         let verdicts = self.rehearse(conflicts);
@@ -223,7 +226,7 @@ impl Resolver {
         verdicts
     }
 
-    /// The same, and nothing of it is counted or held against it.
+    /// Resolves a batch by metadata, bypassing the call counters and the circuit breaker.
     pub(crate) fn rehearse(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
             Answer::Verdict(verdict) => verdict,
@@ -232,10 +235,11 @@ impl Resolver {
         Ok(self.ask(conflicts)?.into_iter().map(verdict).collect())
     }
 
-    /// Settles one conflict by its values.
+    /// Resolves one conflict by its values.
     ///
     /// # Errors
-    /// When it looks at no values, fails, or gives an answer that makes no sense. All versions are to be kept then.
+    /// Fails if the resolver does not inspect values, the call fails, or the output is invalid. The caller must then
+    /// keep all versions.
     pub fn by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         self.may_ask()?;
         let key = key_hash(&values.key);
@@ -244,9 +248,9 @@ impl Resolver {
         outcome
     }
 
-    /// The same, and nothing of it is counted or held against it.
+    /// Resolves one conflict by its values, bypassing the call counters and the circuit breaker.
     pub(crate) fn rehearse_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
-        // Never a warm instance: what it has read must be gone.
+        // Never use a warm instance: the values must not stay in the plugin's memory after the call.
         let mut instance = self.instantiate()?;
         self.by_value_in(&mut instance, versions, values)
     }
@@ -273,8 +277,8 @@ impl Resolver {
         }
     }
 
-    /// Makes a call about so many conflicts for which the writer of a store may wait. Who merges for readers keeps no
-    /// writer waiting.
+    /// Runs `call` and records its CPU time with the circuit breaker. Built-in resolvers are exempt. Read-time
+    /// resolvers are exempt too, because they do not block the writer thread.
     pub(crate) fn watched<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.watch(conflicts, call) }
     }
@@ -337,7 +341,7 @@ impl Resolver {
         };
         let deadline = self.deadline.and((values.bytes() / bytes_per_ms) as u64);
         deadline.start(store);
-        // Beside a merged value an answer takes few bytes; the rows of `keep-some` count too.
+        // Limit the output to the largest merged value, plus slack, plus the row indexes of `keep-some`.
         store.set_hostcall_fuel(merged_bytes_max.saturating_add(SLACK_BYTES).saturating_add(rows * 16));
         store.data_mut().siblings = Some(Siblings::new(values));
         let verdict = settle.call_by_value(&mut *store, &siblings);
@@ -346,7 +350,7 @@ impl Resolver {
         outcome(verdict, rows, merged_bytes_max)
     }
 
-    /// A value such as clients write, by the component's own generator.
+    /// Generates a sample value with the plugin's own generator.
     pub(crate) fn sample_in(&self, instance: &mut Instance, seed: u64) -> Result<Option<Vec<u8>>, String> {
         let Instance { store, settle, .. } = instance;
         let Some(settle) = settle else { return Ok(None) };
@@ -370,7 +374,7 @@ impl Resolver {
 
     fn put_back(&self, instance: Instance) {
         if let Some(warm) = &self.warm {
-            // A full queue has enough instances; this one is dropped.
+            // If the pool is full, the instance is dropped.
             drop(warm.push(instance));
         }
     }
@@ -397,7 +401,7 @@ fn sibling(versions: &Columns, row: usize) -> settle::Sibling {
     }
 }
 
-/// Believes nothing: rows are there and in order, a merged value keeps its bound.
+/// Validates an untrusted `by-value` verdict: rows must exist and ascend, and a merged value must fit its limit.
 fn outcome(verdict: settle::Verdict, rows: usize, merged_bytes_max: usize) -> Result<Outcome, ResolveError> {
     let there = |row: &u32| (*row as usize) < rows;
     match verdict {
@@ -435,7 +439,7 @@ fn batch(conflicts: &Columns) -> Batch<'_> {
     }
 }
 
-/// Believes nothing: every answer must name a row of its own conflict.
+/// Validates untrusted `by-metadata` output: there is one result per conflict, and each row belongs to its conflict.
 fn checked(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Vec<Answer>, ResolveError> {
     if answers.len() != conflicts.len() {
         let (answers, conflicts) = (answers.len(), conflicts.len());
@@ -470,13 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_the_conflict_itself_are_verdicts() {
+    fn a_row_within_the_conflict_is_a_valid_verdict() {
         let answer = checked(&conflicts(&[2, 3]), &[1, KEEP_ALL], false);
         assert_eq!(answer, Ok(vec![Answer::Verdict(Verdict::Keep(1)), Answer::Verdict(Verdict::KeepAll)]));
     }
 
     #[test]
-    fn rows_of_the_next_conflict_and_reserved_answers_make_no_sense() {
+    fn rows_outside_the_conflict_and_reserved_results_are_rejected() {
         for answer in [2, 3, 0xFFFF_FFFD, 0xFFFF_FFFF] {
             assert!(
                 matches!(checked(&conflicts(&[2, 3]), &[answer, 0], false), Err(ResolveError::Nonsense(_))),
@@ -486,21 +490,21 @@ mod tests {
     }
 
     #[test]
-    fn too_few_and_too_many_answers_make_no_sense() {
+    fn a_wrong_number_of_results_is_rejected() {
         for answers in [&[][..], &[0], &[0, 0, 0]] {
             assert!(matches!(checked(&conflicts(&[2, 3]), answers, true), Err(ResolveError::Nonsense(_))));
         }
     }
 
     #[test]
-    fn only_who_looks_at_values_may_ask_for_them() {
+    fn only_a_value_resolver_may_request_values() {
         let asked = |sees_values| checked(&conflicts(&[2, 3]), &[ASK_BY_VALUE, 0], sees_values);
         assert_eq!(asked(true), Ok(vec![Answer::AskByValue, Answer::Verdict(Verdict::Keep(0))]));
         assert!(matches!(asked(false), Err(ResolveError::Nonsense(_))));
     }
 
     #[test]
-    fn outcomes_name_rows_that_are_there_in_order_and_keep_their_bound() {
+    fn a_verdict_needs_existing_ascending_rows_or_a_value_within_the_limit() {
         use settle::Verdict as V;
         let good = [V::Keep(1), V::KeepSome(vec![0, 1]), V::KeepAll, V::Merged(vec![0; 8])];
         assert!(good.into_iter().all(|verdict| outcome(verdict, 2, 8).is_ok()));

@@ -1,4 +1,4 @@
-//! The sandbox itself: what the node holds.
+//! The `Sandbox` type, through which a node installs and calls plugins.
 
 use crate::adapter::{self, OpenedAdapter};
 use crate::builtin;
@@ -25,30 +25,28 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// An instance's memory for each byte of siblings that it merges.
+/// The bytes of instance memory that are budgeted for each byte of siblings in a merge.
 const MERGE_SHARE: usize = 4;
 
-/// What a component may export.
+/// The interfaces that make a component a plugin, for error messages.
 const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/crdt, my-key-store:storage-adapter/adapter or \
      my-key-store:storage-engine/engine";
 
-/// What some kinds may import.
+/// The imports that at least one kind of plugin may use.
 const ALLOWED: &[Interface] = &[resolver::SIBLINGS, storage_engine::FILES];
 
-/// A component that was loaded to look at it.
+/// A plugin that was loaded for inspection, without being installed.
 #[derive(Debug)]
 pub enum Plugin {
-    /// It settles conflicts.
     Resolver(Box<Resolver>),
-    /// It is a data type.
     DataType(Box<DataType>),
-    /// It configures an engine: ask [`Sandbox::plan`].
+    /// A storage adapter. [`Sandbox::plan`] returns its plan.
     Adapter(AdapterInfo),
-    /// It is an engine.
+    /// A storage engine.
     Engine(Arc<StorageEngine>),
 }
 
-/// Runs components. One per process; all methods can be called from any thread.
+/// Runs plugins. A process has one sandbox, and all methods can be called from any thread.
 pub struct Sandbox {
     engine: SharedEngine,
     loader: Loader,
@@ -57,14 +55,14 @@ pub struct Sandbox {
     values_deadline: Deadline,
     resolvers_max: usize,
     cache_state: CacheState,
-    /// Fixed, so that the usual call takes no lock.
+    /// The built-in resolvers. The list is immutable, so the common call takes no lock.
     builtin: Vec<Resolver>,
     installed: RwLock<BTreeMap<ResolverHash, Arc<Resolver>>>,
     data_type_bounds: data_type::Bounds,
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
     engines: Room,
-    /// Bounded by the adapters that a node opens.
+    /// How often each adapter was opened. The map's size is bounded by the number of adapters that the node opens.
     adapter_calls: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -75,11 +73,11 @@ impl fmt::Debug for Sandbox {
 }
 
 impl Sandbox {
-    /// Opens the sandbox and loads the built-in resolvers. The first time this compiles them (about 50 ms each), later
-    /// they come from the cache.
+    /// Opens the sandbox and loads the built-in resolvers. The first start compiles them (about 50 ms each), and later
+    /// starts load them from the cache.
     ///
     /// # Errors
-    /// When the options can't be met on this machine, or the directory can't be used.
+    /// Fails if this machine can't support the options, or the directory can't be used.
     pub fn new(options: SandboxOptions) -> Result<Arc<Self>, SandboxError> {
         let engine = Arc::new(Engine::new(&options)?);
         let (loader, cache_state) = Loader::new(Arc::clone(&engine), &options)?;
@@ -114,15 +112,16 @@ impl Sandbox {
         }))
     }
 
-    /// Names and content hashes of the resolvers of this binary that go by metadata; the first one is the default.
+    /// The names and content hashes of the built-in resolvers that use only metadata. The first resolver is the
+    /// default.
     ///
-    /// Keyspaces name a resolver by hash: two builds of the same source need not have the same one.
+    /// Keyspaces refer to a resolver by hash. Two builds of the same source may have different hashes.
     #[must_use]
     pub fn builtin_resolvers() -> Vec<(&'static str, ResolverHash)> {
         builtin::RESOLVERS.iter().map(|b| (b.name, ResolverHash(*blake3::hash(b.bytes).as_bytes()))).collect()
     }
 
-    /// Names, content hashes and roles of all code for keyspaces that is part of this binary.
+    /// The names, content hashes and roles of all built-in resolvers and data types.
     #[must_use]
     pub fn builtin_code() -> Vec<(&'static str, ResolverHash, Role)> {
         let roles = [
@@ -134,14 +133,14 @@ impl Sandbox {
         roles.iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, hash(b), *role))).collect()
     }
 
-    /// The component of this binary that has this hash.
+    /// Returns the bytes of the built-in plugin with this content hash.
     #[must_use]
     pub fn builtin_component(hash: ResolverHash) -> Option<&'static [u8]> {
         builtin::find(hash.0.into()).map(|builtin| builtin.bytes)
     }
 
-    /// A data type that was installed, or one that is part of this binary: that is compiled, or taken from the cache,
-    /// when it is asked before anybody has installed it ([`Self::install_builtin`]).
+    /// Returns an installed or built-in data type. A built-in data type that [`Self::install_builtin`] has not
+    /// installed yet is loaded on first use.
     pub(crate) fn data_type_or_builtin(&self, hash: ResolverHash) -> Result<Arc<DataType>, TypeError> {
         if let Some(known) = self.data_type(hash) {
             return Ok(known);
@@ -161,12 +160,12 @@ impl Sandbox {
         &self.cache_state
     }
 
-    /// Adds a resolver. It gets a fresh instance for every batch. Installing the same bytes again changes nothing.
+    /// Installs a resolver, which gets a fresh instance for every batch. Installing the same bytes again has no effect.
     ///
-    /// `source` is how errors call it, a path for instance.
+    /// `source` names the component in error messages, for example by its path.
     ///
     /// # Errors
-    /// When the bytes are no resolver that may run here, or no more can be installed.
+    /// Fails if the bytes are not a valid resolver, or the limit of installed resolvers is reached.
     pub fn install_resolver(&self, source: &str, bytes: &[u8]) -> Result<ResolverHash, SandboxError> {
         self.load_resolver(source, bytes, false)
     }
@@ -186,11 +185,11 @@ impl Sandbox {
         Ok(hash)
     }
 
-    /// Adds code that is part of a binary, this one or one that was built elsewhere: it takes no room from what was
-    /// uploaded, and is never suspended. Installing the same bytes again changes nothing.
+    /// Installs a built-in plugin of this binary or of another node's binary. The plugin does not count towards the
+    /// limits for uploads, and is never suspended. Installing the same bytes again has no effect.
     ///
     /// # Errors
-    /// When the bytes are no code of this kind that may run here.
+    /// Fails if the bytes are not a valid plugin for `role`.
     pub fn install_builtin(&self, source: &str, role: Role, bytes: &[u8]) -> Result<(), SandboxError> {
         let hash = ResolverHash(*blake3::hash(bytes).as_bytes());
         if self.with_resolver(hash, |_| ()).is_some() || self.data_type(hash).is_some() {
@@ -202,14 +201,14 @@ impl Sandbox {
         }
     }
 
-    /// Removes a resolver or a data type that was installed, and its native code. Calls under way end as they would.
+    /// Removes an installed resolver or data type, and its native code. Calls in progress complete normally.
     pub fn uninstall(&self, hash: ResolverHash) {
         self.installed.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
         self.data_types.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
         self.forget(hash);
     }
 
-    /// Removes the native code of what was loaded and has no use, unless it is part of this binary.
+    /// Evicts a plugin's native code from the cache, unless the plugin is built into this binary.
     pub fn forget(&self, hash: ResolverHash) {
         if Self::builtin_component(hash).is_none() {
             let hash = blake3::Hash::from(hash.0);
@@ -224,7 +223,7 @@ impl Sandbox {
         self.installed.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    /// Installed resolvers and data types that failed so often that they are not asked any more, and how.
+    /// The installed resolvers and data types that are suspended after repeated failures, each with the reason.
     #[must_use]
     pub fn suspended(&self) -> Vec<(ResolverHash, String)> {
         let installed = self.installed.read().unwrap_or_else(PoisonError::into_inner);
@@ -234,14 +233,14 @@ impl Sandbox {
         all.filter_map(|(hash, faults)| Some((hash, faults.reason()?))).collect()
     }
 
-    /// Calls so far that gave no answer because the node had no room for an instance. While it rises, a check of a
-    /// component says nothing.
+    /// The number of calls that failed because the node lacked memory or a pool slot. A plugin check is inconclusive if
+    /// this counter rises while the check runs.
     #[must_use]
     pub fn shortages(&self) -> u64 {
         self.engine.shortages()
     }
 
-    /// Lets what was suspended be asked again.
+    /// Resumes a suspended plugin and clears its failure history.
     pub fn resume(&self, hash: ResolverHash) {
         self.with_resolver(hash, |resolver| resolver.faults.forgive());
         if let Some(data_type) = self.data_type(hash) {
@@ -249,22 +248,22 @@ impl Sandbox {
         }
     }
 
-    /// Whether there is such a resolver or data type, and it is not suspended.
+    /// Whether a resolver or data type with this hash is loaded and not suspended.
     #[must_use]
     pub fn runs(&self, hash: ResolverHash) -> bool {
         self.has(hash) || self.data_type(hash).is_some_and(|data_type| !data_type.faults.is_suspended())
     }
 
-    /// When a resolver that was installed or is built in wants to be asked.
+    /// Whether an installed or built-in resolver runs at write time or at read time.
     #[must_use]
     pub fn resolver_moment(&self, hash: ResolverHash) -> Option<Moment> {
         self.with_resolver(hash, Resolver::moment)
     }
 
-    /// Settles one conflict by its values, for a resolver that looks at them; it gets a fresh instance.
+    /// Resolves one conflict by its values, in a fresh instance of the resolver.
     ///
     /// # Errors
-    /// As [`Resolve::settle`]: all versions are to be kept then.
+    /// Fails if the resolver is unknown, or its call fails. The caller must then keep all versions.
     pub fn settle_by_value(
         &self,
         hash: ResolverHash,
@@ -274,10 +273,10 @@ impl Sandbox {
         self.with_resolver(hash, |resolver| resolver.by_value(versions, values)).ok_or(ResolveError::Unknown(hash))?
     }
 
-    /// Adds a data type. Installing the same bytes again changes nothing.
+    /// Installs a data type. Installing the same bytes again has no effect.
     ///
     /// # Errors
-    /// When the bytes are no data type that may run here, or no more can be installed.
+    /// Fails if the bytes are not a valid data type, or the limit of installed data types is reached.
     pub fn install_data_type(&self, source: &str, bytes: &[u8]) -> Result<Arc<DataType>, SandboxError> {
         self.load_data_type(source, bytes, false)
     }
@@ -289,7 +288,7 @@ impl Sandbox {
         if let Some(known) = installed.get(&data_type.hash()) {
             return Ok(Arc::clone(known));
         }
-        // Those of every node are few, and have room of their own.
+        // Built-in data types are few, and do not count towards the limit.
         if !builtin && installed.values().filter(|known| !known.builtin).count() >= self.data_types_max {
             return Err(SandboxError::TooManyDataTypes(self.data_types_max));
         }
@@ -298,22 +297,22 @@ impl Sandbox {
         Ok(data_type)
     }
 
-    /// A data type that was installed.
+    /// Returns the installed data type with this hash.
     #[must_use]
     pub fn data_type(&self, hash: ResolverHash) -> Option<Arc<DataType>> {
         self.data_types.read().unwrap_or_else(PoisonError::into_inner).get(&hash).map(Arc::clone)
     }
 
-    /// Most bytes that a component may have.
+    /// The size limit for a component, in bytes.
     #[must_use]
     pub fn component_bytes_max(&self) -> usize {
         self.loader.component_bytes_max()
     }
 
-    /// Reads a component's file, unless it is larger than a component may be.
+    /// Reads a component from a file.
     ///
     /// # Errors
-    /// When it can't be read, or is too large.
+    /// Fails if the file can't be read, or exceeds the size limit for components.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>, SandboxError> {
         self.loader.read(path)
     }
@@ -321,7 +320,7 @@ impl Sandbox {
     /// Loads a component of any kind without installing it, for checks and measurements.
     ///
     /// # Errors
-    /// When it is no component of a kind that a node knows, or may not run here.
+    /// Fails if the component is not a known kind of plugin, or violates the sandbox's rules.
     pub fn inspect(&self, source: &str, bytes: &[u8]) -> Result<Plugin, SandboxError> {
         let loaded = self.loader.load(source, bytes, ALLOWED)?;
         let exports = self.loader.exports(&loaded.component);
@@ -347,10 +346,10 @@ impl Sandbox {
         Ok(Plugin::Resolver(Box::new(resolver)))
     }
 
-    /// The names of all that a component imports.
+    /// Returns the names of a component's imports.
     ///
     /// # Errors
-    /// When it is no component, or imports what no plugin may.
+    /// Fails if the bytes are not a component, or have an import that no plugin may use.
     pub fn imports(&self, source: &str, bytes: &[u8]) -> Result<Vec<String>, SandboxError> {
         let loaded = self.loader.load(source, bytes, ALLOWED)?;
         Ok(self.loader.imports(&loaded.component))
@@ -366,8 +365,10 @@ impl Sandbox {
         resolver.map(|resolver| with(&resolver))
     }
 
-    /// An instance must have room for the values, for what it makes of them, and for its work. What is too large for
-    /// that is nobody's fault, and no failure of the resolver.
+    /// Merges siblings by calling the resolver through `ask`.
+    ///
+    /// An instance needs memory for the values, the merged result and its own work. Siblings that are too large are
+    /// rejected before the call, so they do not count as a failure of the resolver.
     pub(crate) fn merged(
         &self,
         hash: ResolverHash,
@@ -392,12 +393,12 @@ impl Sandbox {
         })
     }
 
-    /// Asks a storage adapter which engine to open, and how.
+    /// Returns a storage adapter's plan: which storage engine to open, and with which settings.
     ///
-    /// `options` are the operator's, names and values; `memory_budget` is what cache and memtables may take, bytes.
+    /// `options` are the operator's name-value pairs. `memory_budget` is the limit for cache and memtables, in bytes.
     ///
     /// # Errors
-    /// As [`Self::adapter`], and when it names no engine.
+    /// Fails if [`Self::adapter`] fails, or the adapter selects no engine.
     pub fn plan(
         &self,
         source: &AdapterSource,
@@ -410,10 +411,10 @@ impl Sandbox {
         plan.ok_or_else(|| SandboxError::BadPlan { adapter: info.name, reason: reason() })
     }
 
-    /// Asks a storage adapter what it wants: to name an engine, to see values, or both.
+    /// Opens a storage adapter, which selects a storage engine, intercepts values, or does both.
     ///
     /// # Errors
-    /// When the adapter can't be loaded, refuses options or secrets, fails, or makes a plan that a node can't follow.
+    /// Fails if the adapter can't be loaded, rejects its options or secrets, traps, or returns an invalid plan.
     pub fn adapter(&self, source: &AdapterSource, config: &AdapterConfig) -> Result<OpenedAdapter, SandboxError> {
         let opened = adapter::open(self.adapters(), source, config)?;
         let mut calls = self.adapter_calls.lock().unwrap_or_else(PoisonError::into_inner);
@@ -426,7 +427,7 @@ impl Sandbox {
         Adapters { engine, loader, deadline: *deadline, values_deadline: *values_deadline, engines }
     }
 
-    /// What was done since the sandbox was opened.
+    /// Returns the counters since the sandbox was opened.
     #[must_use]
     pub fn counters(&self) -> SandboxCounters {
         let (compiled, cache_hits) = self.loader.counts();

@@ -1,4 +1,4 @@
-//! What a resolver may read while it settles one conflict by its values: the one import of our own worlds.
+//! Implements the `siblings` import, through which a resolver reads the key and values of one conflict.
 
 use crate::bindings::resolver::siblings::Host;
 use crate::engine::Guest;

@@ -1,7 +1,7 @@
-//! Storage engines: components that live as long as a store does, and have a directory of files.
+//! Runs storage engine plugins. An instance lives as long as its store, and has access to one directory.
 //!
-//! They run beside the other plugins, in an engine of wasmtime's with room for larger memories. Whose files those are,
-//! and what becomes of the store when a call fails, is for the store to say; here a failed instance is thrown away.
+//! Storage engines use a separate wasmtime engine with a higher memory limit. The store provides the files, and decides
+//! how to handle a failed call. This module only discards the failed instance.
 
 use crate::bindings::storage_engine::{engine as wit, files};
 use crate::engine::{Deadline, Engine, Guest, SharedEngine, check_shape, shorten};
@@ -18,23 +18,23 @@ use wasmtime::component::{HasSelf, InstancePre};
 
 /// The interface that makes a component a storage engine.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:storage-engine/engine@0.1.0");
-/// What it imports.
+/// The file interface that a storage engine imports.
 pub(crate) const FILES: Interface = Interface("my-key-store:storage-engine/files@0.1.0");
-/// Memory of one, bytes.
+/// The memory limit of one storage engine instance, in bytes.
 const MEMORY_BYTES: usize = 256 << 20;
-/// Stores, shadows and copies that are open at the same time.
+/// The maximum number of instances. Each open store, shadow engine and copy needs one.
 const INSTANCES_MAX: u32 = 8;
-/// For an opening, which reads all that there is.
+/// The deadline for `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
-/// What one call of the guest or one answer may hand over, bytes.
+/// The maximum number of bytes that a plugin may pass to the host in one host call or one result.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Keys and values of one batch: they are in the guest's memory twice for a moment.
+/// The size limit for the keys and values of one batch. The plugin briefly holds two copies of them in memory.
 const BATCH_BYTES_MAX: usize = 48 << 20;
-/// A page of a scan, and a slice of maintenance. Others wait for as long as either takes.
+/// The size of a scan page and of a maintenance step. Both are small because they block all other calls.
 const PAGE_BYTES: u32 = 256 << 10;
 const SLICE_BYTES: u32 = 1 << 20;
 
-/// What storage engines are loaded with; made when the first one is.
+/// The wasmtime engine and the loader for storage engine plugins, created on first use.
 pub(crate) struct Room {
     options: SandboxOptions,
     made: Mutex<Option<Arc<(SharedEngine, Loader)>>>,
@@ -62,7 +62,7 @@ impl Room {
         Ok(Arc::clone(made.insert(Arc::new((engine, loader)))))
     }
 
-    /// Removes the native code of a component, if anything was loaded here.
+    /// Evicts a component's native code from the cache. Does nothing if no storage engine has been loaded.
     pub(crate) fn forget(&self, hash: &blake3::Hash) {
         if let Some(made) = &*self.made.lock().unwrap_or_else(PoisonError::into_inner) {
             made.1.forget(hash);
@@ -70,7 +70,7 @@ impl Room {
     }
 }
 
-/// A storage engine that has not been given files yet.
+/// A storage engine plugin that is loaded but not yet opened on a directory.
 pub struct StorageEngine {
     info: AdapterInfo,
     options: Vec<(String, String)>,
@@ -91,7 +91,7 @@ struct Instance {
     exports: wit::Guest,
 }
 
-/// Loads a component and asks it who it is. Whether it can use the values of its options shows when it is opened.
+/// Loads a storage engine and checks the names of its options. The plugin validates their values when it is opened.
 pub(crate) fn load(
     room: &Room,
     name: &str,
@@ -131,7 +131,7 @@ pub(crate) fn load(
 }
 
 impl StorageEngine {
-    /// What it calls itself.
+    /// The name and version that the plugin reports.
     #[must_use]
     pub fn info(&self) -> &AdapterInfo {
         &self.info
@@ -146,7 +146,7 @@ impl StorageEngine {
         Ok(Instance { store, exports })
     }
 
-    /// A running one. See [`StartEngine::start`].
+    /// Instantiates the storage engine and opens it on `files`.
     pub(crate) fn open(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Running, StoreError> {
         let name = self.info.name.clone();
         let instance = self.instantiate(Some(files)).map_err(|reason| StoreError::Io(format!("{name}: {reason}")))?;
@@ -174,7 +174,7 @@ impl StartEngine for StorageEngine {
     }
 }
 
-/// An engine that was opened, or why it has ended.
+/// An open storage engine. After a fatal failure, the error replaces the instance.
 pub(crate) struct Running {
     name: String,
     deadline: Deadline,
@@ -182,12 +182,12 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Memory that the instance has taken, bytes.
+    /// The size of the instance's linear memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.life.as_ref().map_or(0, |instance| instance.store.data().memory_bytes())
     }
 
-    /// A call whose answer may be a failure.
+    /// Calls a plugin function that can return a `Failure`, and converts the failure into a `StoreError`.
     fn call<T>(
         &mut self,
         call: impl FnOnce(&mut Instance) -> wasmtime::Result<Result<T, wit::Failure>>,
@@ -210,7 +210,7 @@ impl Running {
         answer.map_err(|reason| self.end(reason))
     }
 
-    /// Throws the instance away: nobody knows in what state it is.
+    /// Discards the instance, whose state is unknown after a failure. All later calls return the same fatal error.
     fn end(&mut self, why: String) -> StoreError {
         let end = StoreError::Fatal(format!("the storage engine {} failed: {}", self.name, shorten(why)));
         tracing::error!("{end}");
@@ -219,7 +219,7 @@ impl Running {
     }
 }
 
-/// Tables are counted in the order of their tags.
+/// The table's number in the WIT contract. Tables are numbered in the order of their tags.
 fn number(table: Table) -> u8 {
     table as u8
 }
@@ -259,7 +259,8 @@ impl GuestEngine for Running {
         })?;
         let wit::Page { keys, key_ends, values, ends, is_last } = found;
         let page = Page { rows: Rows { names: keys, name_ends: key_ends, values, ends }, is_last };
-        // Whoever reads on behind the last key would do so for ever, or miss something.
+        // The caller resumes after the page's last key. An invalid page could make the scan loop endlessly or skip
+        // keys.
         check_page(&page, start, end).map_err(|why| self.end(why))?;
         Ok(page)
     }
@@ -269,7 +270,7 @@ impl GuestEngine for Running {
     }
 
     fn close_view(&mut self, view: u32) {
-        // If it fails, the next call says so.
+        // If this call fails, the next call returns the error.
         drop(self.ask(|Instance { store, exports }| exports.call_close_view(store, view)));
     }
 
@@ -300,7 +301,7 @@ fn check_page(Page { rows, is_last }: &Page, start: &[u8], end: &[u8]) -> Result
 }
 
 impl Guest {
-    /// The directory, for a call of the guest.
+    /// Returns the storage engine's directory. Traps if the plugin accesses files before `open`.
     fn directory(&self) -> wasmtime::Result<&dyn Files> {
         self.files.as_deref().ok_or_else(|| wasmtime::format_err!("it uses files before `open`"))
     }

@@ -1,4 +1,4 @@
-//! The compiler for plugins. This crate's build script and `mks plugin build` find and call it in the same way.
+//! Finds and runs the Rust compiler for plugins. Used by this crate's build script and by `mks plugin build`.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
 
-/// What plugins are compiled for: a standard library that asks the host for nothing.
+/// The compilation target of plugins. Its standard library imports nothing from the host.
 pub const TARGET: &str = "wasm32-unknown-unknown";
-/// Variables of an outer build that must not reach an inner one. Settings of the network, the registry and the
-/// jobserver are left alone.
+/// Environment variables of an outer cargo build that must not reach the nested build. Network, registry and jobserver
+/// settings are inherited.
 const UNWANTED: [&str; 17] = [
     "CARGO_BUILD_BUILD_DIR",
     "CARGO_BUILD_RUSTC",
@@ -30,7 +30,8 @@ const UNWANTED: [&str; 17] = [
     "RUSTFLAGS",
     "RUSTUP_TOOLCHAIN_SOURCE",
 ];
-/// Small, self-contained code; a crate's own profiles are for the host.
+/// The release profile for plugins, which yields small, self-contained code. It overrides a crate's own profile, which
+/// is meant for the host.
 const PROFILE: [(&str, &str); 6] = [
     ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "1"),
     ("CARGO_PROFILE_RELEASE_DEBUG", "0"),
@@ -39,12 +40,12 @@ const PROFILE: [(&str, &str); 6] = [
     ("CARGO_PROFILE_RELEASE_PANIC", "abort"),
     ("CARGO_PROFILE_RELEASE_STRIP", "symbols"),
 ];
-/// Results are the same on every machine, and a cipher takes a quarter less time.
+/// Enables SIMD, which is deterministic across machines and makes a cipher take a quarter less time.
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// rustc's own linker is not part of Debian's packages.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
-/// Keeps the project's path out of its modules. A flag that cargo knows of would differ for each project, and cargo
-/// would compile the standard library again.
+/// A rustc wrapper that keeps the project's path out of the compiled modules. Passing the flag through cargo would make
+/// the flags differ per project, and cargo would rebuild the standard library.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
@@ -52,11 +53,11 @@ const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_
 pub struct Toolchain {
     cargo: OsString,
     rustc: OsString,
-    /// The standard library comes as source and is built along.
+    /// Whether the standard library is compiled from source as part of the build.
     build_std: bool,
 }
 
-/// A call of cargo. No other build uses its target directory until this is dropped, so read the modules before that.
+/// A prepared cargo command. It locks the target directory until dropped, so read the built modules before dropping it.
 #[derive(Debug)]
 pub struct Build {
     /// `cargo build` for WebAssembly. The caller adds what to build.
@@ -64,7 +65,7 @@ pub struct Build {
     _lock: File,
 }
 
-/// The toolchain in use if it has the target, else the target is added, else Debian's packages serve.
+/// Finds a toolchain for WebAssembly. Tries the current toolchain, then `rustup target add`, then Debian's packages.
 pub fn find() -> Result<Toolchain, String> {
     let current = Toolchain {
         cargo: env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
@@ -98,7 +99,7 @@ fn add_target() -> bool {
     Command::new("rustup").args(["target", "add", TARGET]).status().is_ok_and(|status| status.success())
 }
 
-/// The packages of Debian's own toolchain for the web that are not installed.
+/// Returns the packages of Debian's WebAssembly toolchain that are not installed.
 fn debian_lacks() -> Vec<&'static str> {
     let parts = [
         ("/usr/bin/cargo", "cargo-web"),
@@ -150,7 +151,7 @@ impl Toolchain {
         if self.build_std {
             // Debian ships the standard library for this target as source only. Building it is not stable yet.
             cargo.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
-            // Builds that share a directory have crates of the same names, and the newer file may be the other one's.
+            // Builds that share a target directory have crates with equal names, so modification times are unreliable.
             cargo.args(["-Z", "checksum-freshness"]);
             cargo.env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", DEBIAN_LINKER);
         }
@@ -158,14 +159,16 @@ impl Toolchain {
     }
 }
 
-/// Modules have no hash in their names, so cargo would take the module of another project for a fresh one.
+/// Deletes the built modules. Their file names contain no hash, so cargo would treat another project's module as up to
+/// date.
 fn remove_modules(target_dir: &Path) -> io::Result<()> {
     let files = fs::read_dir(target_dir.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
     let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));
     modules.try_for_each(fs::remove_file)
 }
 
-/// Paths of this machine would get into panic messages, and so into the content hash by which nodes compare resolvers.
+/// Returns the rustc flags. They remap local paths, which would otherwise end up in panic messages and change the
+/// plugin's content hash.
 fn rustflags() -> String {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".cargo")));

@@ -1,8 +1,8 @@
-//! Adapters that see values: every group of values on its way to the engine is one call, and so is every page on its
-//! way back.
+//! Runs value adapters, which transform values between the node and its storage engine. Each group commit is one plugin
+//! call, and so is each page that is read.
 //!
-//! What an adapter answers is checked for its shape alone: as many rows as it was given, none of them longer than the
-//! contract allows. That a value comes back as it went in is for whoever reads it to see.
+//! The host validates only the shape of the output: the number of rows and the size limit from the contract. The reader
+//! of a value is responsible for checking that the value is unchanged.
 
 use crate::bindings::storage_adapter::values as wit;
 use crate::builtin;
@@ -20,22 +20,22 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::Store;
 use wasmtime::component::InstancePre;
 
-/// The interface of adapters that see values.
+/// The interface of adapters that transform values.
 const INTERFACE: Interface = Interface("my-key-store:storage-adapter/values@0.1.1");
-/// Longest form by which an adapter names what it makes of values, characters.
+/// The maximum length of the string that names an adapter's storage format, in characters.
 const FORM_CHARS_MAX: usize = 128;
-/// Random bytes that a row may get.
+/// The maximum number of random bytes that an adapter may request per row.
 const RANDOM_BYTES_MAX: u32 = 64;
-/// Settings that are handed to each call, bytes.
+/// The size limit for the settings that the host passes to each call, in bytes.
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
-/// What a packed row may have beyond its value, bytes.
+/// The maximum number of bytes that packing may add to a value.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
-/// Bytes that one answer may take: more than a call's values by what several adapters may add to them.
+/// The size limit for the output of one call. It allows for the overhead that a chain of adapters may add.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Idle instances that one built-in adapter keeps: one for the writer and one for each thread that reads.
+/// The maximum number of idle instances per built-in adapter: one for the writer thread and one for each reader thread.
 const WARM_MAX: usize = 8;
 
-/// What adapters are opened with.
+/// The parts of the sandbox that are needed to open an adapter.
 #[derive(Clone, Copy)]
 pub(crate) struct Adapters<'a> {
     pub(crate) engine: &'a SharedEngine,
@@ -48,25 +48,25 @@ pub(crate) struct Adapters<'a> {
 /// Calls of an adapter since it was started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ValueAdapterCounters {
-    /// Calls, of either way.
+    /// Calls of `pack` and `unpack`.
     pub calls: u64,
     /// Values that were packed.
     pub packed: u64,
     /// Values that were unpacked.
     pub unpacked: u64,
-    /// Of those, not what had been packed.
+    /// Unpacked values that the adapter reported as corrupt.
     pub damaged: u64,
-    /// Of those, as if packed under another key or in another form. Not among the damaged.
+    /// Unpacked values that appear to use another encryption key or format. They are not included in `damaged`.
     pub foreign: u64,
-    /// Calls without an answer, or with one that makes no sense. Writes were refused, reads were not answered.
+    /// Calls that failed or returned invalid output. The affected reads and writes failed too.
     pub failures: u64,
 }
 
-/// An adapter that has read its options and secrets, and sees values from now on.
+/// A started storage adapter that transforms values, for example by compressing or encrypting them.
 pub struct ValueAdapter {
     name: String,
     form: String,
-    /// May hold a key; shown nowhere.
+    /// The settings that the plugin's `start` returned. They may contain an encryption key, and are never logged.
     settings: Vec<u8>,
     random_bytes: usize,
     sees_keys: bool,
@@ -74,7 +74,8 @@ pub struct ValueAdapter {
     component: InstancePre<Guest>,
     values: wit::GuestIndices,
     deadline: Deadline,
-    /// Of the built-in ones, which are stateless by our own word. The others get a fresh instance for every call.
+    /// The idle instances of a built-in adapter, which is known to be stateless. Other adapters get a fresh instance
+    /// for every call.
     warm: Option<ArrayQueue<Instance>>,
     calls: AtomicU64,
     packed: AtomicU64,
@@ -95,7 +96,7 @@ impl fmt::Debug for ValueAdapter {
     }
 }
 
-/// Hands an adapter the operator's options and secrets.
+/// Starts a value adapter with the operator's options and secrets.
 pub(crate) fn start(
     adapters: Adapters<'_>,
     info: &AdapterInfo,
@@ -154,13 +155,13 @@ pub(crate) fn start(
 }
 
 impl ValueAdapter {
-    /// What it calls itself.
+    /// The name that the plugin reports.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Calls since it was started.
+    /// The counters since the adapter was started.
     #[must_use]
     pub fn counters(&self) -> ValueAdapterCounters {
         ValueAdapterCounters {
@@ -181,7 +182,8 @@ impl ValueAdapter {
         Ok(Instance { store, values })
     }
 
-    /// A call, counted. An instance whose call failed is dropped: its memory may be in any state.
+    /// Calls the plugin, validates the output and updates the counters. A failed instance is dropped, because its
+    /// memory may be in any state.
     fn call<T>(
         &self,
         call: impl FnOnce(&mut Instance) -> wasmtime::Result<T>,
@@ -201,13 +203,13 @@ impl ValueAdapter {
         instance.store.set_hostcall_fuel(ANSWER_BYTES_MAX);
         let answer = call(&mut instance).map_err(|error| self.deadline.explain_call(&instance.store, &error))?;
         if let Some(warm) = &self.warm {
-            // More than there is room for are not needed.
+            // If the pool is full, the instance is dropped.
             drop(warm.push(instance));
         }
         Ok(answer)
     }
 
-    /// Memory that an instance has taken when it has packed these, bytes.
+    /// Packs `rows` and returns the size of the instance's memory afterwards, in bytes.
     pub(crate) fn memory_bytes(&self, rows: &Rows) -> Result<usize, AdaptError> {
         let random = vec![0; self.random_bytes * rows.len()];
         let batch = self.batch(rows, &random);
@@ -222,18 +224,19 @@ impl ValueAdapter {
 
     fn failed(&self, reason: String) -> AdaptError {
         let failures = self.failures.fetch_add(1, Relaxed) + 1;
-        // Now and then: every operation of the node may fail here.
+        // Log only at powers of two, because every operation of the node may fail here.
         if failures.is_power_of_two() {
             tracing::error!(adapter = self.name, failures, reason, "a storage adapter failed; nothing was written");
         }
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// One is a bit that turned where the key is named; many are an adapter whose form does not say what it reads.
+    /// Counts values that appear to use another key or format. A single value suggests a bit flip in its key id. Many
+    /// values suggest that the adapter changed its format without renaming it.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;
-        // Now and then: scrubs and reads meet the same value again until it is mended.
+        // Log only at powers of two, because scrubs and reads hit the same value repeatedly until it is repaired.
         if foreign.checked_ilog2() > before.checked_ilog2() {
             tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
         }

@@ -1,10 +1,10 @@
-//! The values of one conflict, and how much of them a resolver may read.
+//! The values of one conflict, and the read budget of a resolver.
 
 use bytes::Bytes;
 
-/// Reads may take this many times the bytes of all values.
+/// A resolver may read this many times the total size of the values.
 const READS_MAX: u64 = 4;
-/// And this much more, bytes: a result may be longer than its inputs by as much.
+/// Extra bytes in a resolver's read budget. A merged value may also exceed the size of its inputs by this amount.
 pub(crate) const SLACK_BYTES: usize = 64 << 10;
 
 /// The key and the values of one conflict, in the order of its versions' dots.
@@ -17,13 +17,13 @@ pub struct Values {
 }
 
 impl Values {
-    /// Bytes of all values together.
+    /// The total size of the values, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.values.iter().map(Bytes::len).sum()
     }
 }
 
-/// The same, with what may still be read.
+/// The values of one conflict, with the resolver's remaining read budget.
 pub(crate) struct Siblings {
     pub(crate) values: Values,
     bytes_left: u64,
@@ -35,7 +35,7 @@ impl Siblings {
         Self { values, bytes_left }
     }
 
-    /// Counts what is handed over; beyond the limit the call ends.
+    /// Copies `bytes` for the plugin and charges them to the read budget. Exceeding the budget traps the call.
     pub(crate) fn hand_over(&mut self, bytes: &Bytes) -> wasmtime::Result<Vec<u8>> {
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(|| {
             let most = self.values.bytes() as u64 * READS_MAX + SLACK_BYTES as u64;

@@ -1,4 +1,4 @@
-//! Storage adapters: plans, refusals, and components that plan what can't be.
+//! Tests of storage adapters: valid plans, rejected options and invalid plans.
 
 use crate::guests::{self, adapter, plan};
 use crate::sandbox;
@@ -50,7 +50,7 @@ fn options_reach_the_plan() {
 }
 
 #[test]
-fn an_unknown_option_is_refused_with_the_known_ones() {
+fn an_unknown_option_is_rejected_with_a_list_of_valid_options() {
     let (_home, sandbox) = sandbox();
     let error = sandbox.plan(&FJALL, &options(&[("cash", "8 MiB")]), 64 * MIB).expect_err("no such option");
     let text = error.to_string();
@@ -59,7 +59,7 @@ fn an_unknown_option_is_refused_with_the_known_ones() {
 }
 
 #[test]
-fn a_bad_value_is_refused_with_what_would_be_right() {
+fn an_invalid_value_is_rejected_with_the_valid_range() {
     let (_home, sandbox) = sandbox();
     let error = sandbox.plan(&FJALL, &options(&[("workers", "many")]), 64 * MIB).expect_err("no number");
     let text = error.to_string();
@@ -71,14 +71,14 @@ fn a_bad_value_is_refused_with_what_would_be_right() {
 }
 
 #[test]
-fn an_adapter_that_is_not_built_in_is_refused_with_those_that_are() {
+fn an_unknown_adapter_is_rejected_with_a_list_of_built_in_adapters() {
     let (_home, sandbox) = sandbox();
     let error = sandbox.plan(&AdapterSource::Builtin("leveldb"), &[], 64 * MIB).expect_err("no such adapter");
     assert!(error.to_string().contains("fjall or rocksdb"), "{error}");
 }
 
 #[test]
-fn an_adapter_can_be_a_file() {
+fn an_adapter_can_be_loaded_from_a_file() {
     let (home, sandbox) = sandbox();
     let plan = from_file(&sandbox, &home, guests::FJALL).expect("a plan");
     assert_eq!(plan.hash, ResolverHash(*blake3_of(guests::FJALL).as_bytes()));
@@ -90,7 +90,7 @@ fn blake3_of(bytes: &[u8]) -> blake3::Hash {
 }
 
 #[test]
-fn a_file_that_is_missing_or_no_file_is_named() {
+fn the_error_for_a_missing_file_or_a_directory_names_the_path() {
     let (home, sandbox) = sandbox();
     for path in [home.path().join("nothing.wasm"), home.path().to_owned()] {
         let error = sandbox.plan(&AdapterSource::Path(path.clone()), &[], 64 * MIB).expect_err("nothing to load");
@@ -99,31 +99,31 @@ fn a_file_that_is_missing_or_no_file_is_named() {
 }
 
 #[test]
-fn a_resolver_is_no_adapter() {
+fn a_resolver_is_rejected_as_an_adapter() {
     let (home, sandbox) = sandbox();
     let error = from_file(&sandbox, &home, guests::LWW).expect_err("a resolver");
     assert!(matches!(error, SandboxError::WrongWorld { found, .. } if found == "my-key-store:resolver/resolve@0.1.1"));
 }
 
 #[test]
-fn a_plan_made_by_hand_is_followed_when_it_can_be() {
+fn a_valid_plan_from_a_handwritten_adapter_is_accepted() {
     let (home, sandbox) = sandbox();
     let plan = from_file(&sandbox, &home, &adapter(&plan(0, 8 * MIB, 8 * MIB, 2))).expect("a plan");
     assert_eq!((plan.engine.as_str(), plan.adapter.as_str()), ("fjall", "by-hand"));
 }
 
 #[test]
-fn who_asks_to_see_values_and_exports_no_way_to_is_refused() {
+fn an_adapter_that_requests_values_must_export_the_values_interface() {
     let (home, sandbox) = sandbox();
     for (sees, words) in [(1, "the values"), (2, "the keys and values")] {
-        let error = from_file(&sandbox, &home, &adapter(&plan(sees, MIB, MIB, 2))).expect_err("it could see nothing");
+        let error = from_file(&sandbox, &home, &adapter(&plan(sees, MIB, MIB, 2))).expect_err("an export is missing");
         let text = error.to_string();
         assert!(text.contains(words) && text.contains("storage-adapter/values@0.1.1"), "{text}");
     }
 }
 
 #[test]
-fn a_plan_beyond_the_budget_or_the_possible_is_refused() {
+fn a_plan_that_exceeds_the_memory_or_worker_limits_is_rejected() {
     let (home, sandbox) = sandbox();
     for (cache, memtable, workers) in
         [(65 * MIB, 0, 2), (0, 10 * MIB, 2), (u64::MAX, u64::MAX, 2), (0, 0, 1), (0, 0, 65)]
@@ -134,7 +134,7 @@ fn a_plan_beyond_the_budget_or_the_possible_is_refused() {
 }
 
 #[test]
-fn an_answer_that_breaks_the_contract_is_an_error() {
+fn malformed_adapter_output_is_an_error() {
     let (home, sandbox) = sandbox();
     let mut texts_beyond_memory = plan(0, MIB, MIB, 2);
     texts_beyond_memory[8..12].copy_from_slice(&u32::MAX.to_le_bytes());

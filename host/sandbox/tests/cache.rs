@@ -1,4 +1,4 @@
-//! Native code is compiled once, and never used when it is not what was written.
+//! Tests of the native code cache: a plugin is compiled once, and a modified cache file is never used.
 
 use crate::guests::{KEEP_FIRST, resolver};
 use crate::modules::storage_engine;
@@ -14,7 +14,7 @@ fn native_files(home: &TempDir) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("readable").path()).collect()
 }
 
-/// Resolvers that are part of every binary.
+/// The number of built-in resolvers.
 fn builtin() -> u64 {
     Sandbox::builtin_code().iter().filter(|(.., role)| *role != Role::DataType).count() as u64
 }
@@ -49,7 +49,7 @@ fn the_same_component_is_compiled_once_within_a_run() {
 }
 
 #[test]
-fn native_code_goes_with_what_is_uninstalled_and_that_of_this_binary_stays() {
+fn uninstalling_evicts_native_code_unless_the_plugin_is_built_in() {
     let home = tempfile::tempdir().expect("a directory");
     let sandbox = sandbox_in(&home);
     let before = native_files(&home).len();
@@ -62,14 +62,14 @@ fn native_code_goes_with_what_is_uninstalled_and_that_of_this_binary_stays() {
 }
 
 #[test]
-fn a_storage_engine_that_was_only_looked_at_leaves_no_native_code() {
+fn evicting_an_inspected_storage_engine_removes_all_its_native_code() {
     let home = tempfile::tempdir().expect("a directory");
     let sandbox = sandbox_in(&home);
     let engines = home.path().join("plugins/engines/native");
     let files = || native_files(&home).len() + fs::read_dir(&engines).map_or(0, Iterator::count);
     let (before, engine) = (files(), storage_engine("(i32.const 256)"));
     assert!(matches!(sandbox.inspect("an engine", &engine), Ok(Plugin::Engine(_))));
-    assert_eq!(files(), before + 2, "it is compiled for both kinds of instances");
+    assert_eq!(files(), before + 2, "the plugin is compiled for both wasmtime engines");
     sandbox.forget(ResolverHash(*blake3::hash(&engine).as_bytes()));
     assert_eq!(files(), before);
 }
@@ -119,11 +119,11 @@ fn native_code_under_another_components_name_is_not_used() {
 }
 
 #[test]
-fn a_directory_that_is_none_is_refused_with_its_path() {
+fn an_unusable_directory_is_rejected_with_its_path() {
     let home = tempfile::tempdir().expect("a directory");
     let file = home.path().join("plugins");
     fs::write(&file, b"in the way").expect("writable");
     let options = mks_sandbox::SandboxOptions { directory: file.clone(), ..Default::default() };
-    let error = Sandbox::new(options).expect_err("it can't work").to_string();
+    let error = Sandbox::new(options).expect_err("the path is a file").to_string();
     assert!(error.contains(&file.display().to_string()), "{error}");
 }

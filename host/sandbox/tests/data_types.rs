@@ -1,4 +1,4 @@
-//! Data types: the standard ones keep their laws as components, and hostile ones get no further than an error.
+//! Tests of data types: the standard plugins obey the laws, and a hostile plugin can cause only an error.
 
 use crate::modules::data_type;
 use crate::{conflicts, guests, sandbox};
@@ -23,7 +23,7 @@ fn dot(counter: u64) -> Dot {
 }
 
 #[test]
-fn the_standard_data_types_keep_the_laws() {
+fn the_standard_data_types_obey_the_laws() {
     let (_home, sandbox) = sandbox();
     for (name, bytes) in STANDARD {
         let Ok(Plugin::DataType(data_type)) = sandbox.inspect(name, bytes) else { panic!("{name} is a data type") };
@@ -37,7 +37,7 @@ fn the_standard_data_types_keep_the_laws() {
 }
 
 #[test]
-fn operations_change_a_state_and_questions_are_answered() {
+fn operations_update_a_state_and_queries_read_it() {
     let (_home, sandbox) = sandbox();
     let counter = sandbox.install_data_type("g-counter", STANDARD[0].1).expect("a data type");
     let first = counter.update(dot(7), Hlc(1), None, b"add 3").expect("added");
@@ -70,7 +70,7 @@ fn an_installed_data_type_is_found_by_its_hash_and_installed_once() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), data_types_max: 1, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
-    let counter = sandbox.install_data_type("g-counter", STANDARD[0].1).expect("room for one");
+    let counter = sandbox.install_data_type("g-counter", STANDARD[0].1).expect("within the limit");
     assert_eq!(sandbox.install_data_type("again", STANDARD[0].1).expect("known").hash(), counter.hash());
     assert!(sandbox.data_type(counter.hash()).is_some_and(|found| found.name() == "g-counter"));
     let second = sandbox.install_data_type("max", STANDARD[4].1);
@@ -78,7 +78,7 @@ fn an_installed_data_type_is_found_by_its_hash_and_installed_once() {
 }
 
 #[test]
-fn a_resolver_is_no_data_type_and_the_other_way_round() {
+fn a_resolver_is_rejected_as_a_data_type_and_vice_versa() {
     let (_home, sandbox) = sandbox();
     let error = sandbox.install_data_type("lww", guests::LWW).expect_err("a resolver");
     assert!(matches!(error, SandboxError::WrongWorld { .. }), "{error}");
@@ -87,7 +87,7 @@ fn a_resolver_is_no_data_type_and_the_other_way_round() {
 }
 
 #[test]
-fn an_installed_data_type_that_fails_too_often_is_not_asked_until_it_is_resumed() {
+fn a_data_type_that_fails_repeatedly_is_suspended_until_resumed() {
     let (_home, sandbox) = sandbox();
     let hostile = sandbox.install_data_type("by-hand.wasm", &data_type("(unreachable)")).expect("it is a data type");
     let apply = || sandbox.apply(hostile.hash(), (dot(1), Hlc(1)), &[], &"x".into()).expect_err("it traps");
@@ -107,24 +107,24 @@ fn an_installed_data_type_that_fails_too_often_is_not_asked_until_it_is_resumed(
 }
 
 #[test]
-fn what_is_part_of_every_node_needs_no_room_and_is_never_suspended() {
+fn built_in_data_types_are_exempt_from_the_limit_and_from_suspension() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), data_types_max: 1, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let builtin = Sandbox::builtin_code().into_iter().filter(|(.., role)| *role == Role::DataType);
     for (name, hash, _) in builtin {
         for _ in 0..7 {
-            // No state of theirs.
+            // These bytes are not a valid state of any built-in data type.
             let viewed = sandbox.view(hash, &["\u{ff}\u{ff}".into(), "\u{fe}".into()], &"".into());
             assert!(viewed.is_err(), "{name}");
         }
     }
     assert!(sandbox.suspended().is_empty());
-    sandbox.install_data_type("by-hand.wasm", &data_type("(unreachable)")).expect("there is room for one");
+    sandbox.install_data_type("by-hand.wasm", &data_type("(unreachable)")).expect("within the limit");
 }
 
 #[test]
-fn code_of_another_binary_is_found_needs_no_room_and_is_never_suspended() {
+fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
     let home = tempfile::tempdir().expect("a directory");
     let (resolvers_max, data_types_max) = (0, 0);
     let options = SandboxOptions { directory: home.path().into(), resolvers_max, data_types_max, ..Default::default() };
@@ -133,8 +133,8 @@ fn code_of_another_binary_is_found_needs_no_room_and_is_never_suspended() {
     let [resolves, types] = [&resolver, &data_type].map(|bytes| ResolverHash(*blake3::hash(bytes).as_bytes()));
     assert!(!sandbox.has(resolves) && !sandbox.runs(types));
     for _ in 0..2 {
-        sandbox.install_builtin("lww", Role::Resolver, &resolver).expect("there is room");
-        sandbox.install_builtin("g-counter", Role::DataType, &data_type).expect("there is room");
+        sandbox.install_builtin("lww", Role::Resolver, &resolver).expect("no limit applies");
+        sandbox.install_builtin("g-counter", Role::DataType, &data_type).expect("no limit applies");
     }
     for _ in 0..7 {
         let settled = sandbox.settle(resolves, &conflicts(1));
@@ -145,7 +145,7 @@ fn code_of_another_binary_is_found_needs_no_room_and_is_never_suspended() {
     assert!(sandbox.has(resolves) && sandbox.runs(types) && sandbox.suspended().is_empty());
 }
 
-/// Updates and merges with this body both fail and say why, and the sandbox lives on.
+/// Asserts that `update` and `merge` with this body fail with a reason containing `said`, and the sandbox still works.
 fn assert_fails(body: &str, said: &str) {
     let (_home, sandbox) = sandbox();
     let hostile = sandbox.install_data_type("by-hand.wasm", &data_type(body)).expect("it is a data type");
@@ -174,10 +174,10 @@ fn hostile_data_types_are_contained() {
 }
 
 #[test]
-fn states_operations_and_lists_beyond_their_bounds_are_refused_unseen() {
+fn oversized_states_operations_and_lists_are_rejected() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), state_bytes_max: 1_000, ..SandboxOptions::default() };
-    // Nothing could work on a state that takes more than a quarter of the memory.
+    // The input of a call is limited to a quarter of the instance's memory.
     let most = options.data_type_bytes_max / 4;
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let (big, long) = (vec![0_u8; most + 1], [0_u8; 1_001]);
@@ -191,21 +191,21 @@ fn states_operations_and_lists_beyond_their_bounds_are_refused_unseen() {
         by_hand.query(&big, b"").map(drop),
         by_hand.query(b"", &long).map(drop),
         by_hand.validate(&big),
-        // What it answers is too long.
+        // The input is small, but the plugin's output is too large.
         by_hand.merge(&[b"a"]).map(drop),
     ];
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // What is there already may be longer than what an operation makes.
+    // An existing state may exceed the size limit that applies to the result of an operation.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
 
-/// An or-set to which one node has added these.
+/// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // One actor, who was heard of without gaps.
+    // The causal context: one actor, whose counters have no gaps.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -214,9 +214,9 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 }
 
 #[test]
-fn a_value_that_is_as_large_as_it_may_get_can_still_be_joined_read_and_made_smaller() {
+fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // Not as a part of this binary: whoever uploads the same must not lose it for a large value.
+    // Install the or-set as an upload, which can be suspended. A large value must not cause a suspension.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))
@@ -231,16 +231,16 @@ fn a_value_that_is_as_large_as_it_may_get_can_still_be_joined_read_and_made_smal
             Err(refused) => break refused,
         }
     };
-    assert!(items > 20_000, "what could be stored before still can");
+    assert!(items > 20_000, "a set of 20,000 items must accept another item");
     assert!(matches!(&refused, TypeError::Refused(said) if said.contains("Remove something")), "{refused}");
 
-    // Two coordinators at the same time, each of which makes it smaller.
+    // Two coordinators concurrently remove one element each.
     let remove = |element| apply(std::slice::from_ref(&full), element).expect("it gets smaller").state;
     let siblings = [remove("remove 000001"), remove("remove 000002")];
     assert_eq!(count(&siblings), told(items - 2));
     assert_eq!(count(&[(); 5].map(|()| full.clone())), told(items));
 
-    // Three that never heard of each other, and what is made of them.
+    // Three disjoint copies, as after a network partition, and their merged state.
     let apart = [full.clone(), or_set(2, items..2 * items), or_set(3, 2 * items..3 * items)];
     assert_eq!(count(&apart), told(3 * items));
     assert!(matches!(apply(&apart, "add one more"), Err(TypeError::Refused(_))));

@@ -1,17 +1,17 @@
-//! Components written by hand, to do what no compiler of ours would make them do.
+//! Components in WebAssembly text format, which misbehave in ways that plugins built with the SDK can't.
 
-/// The built-in components, as they are embedded.
+/// The built-in components, as embedded in the binary.
 pub(crate) const LWW: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lww.wasm"));
 pub(crate) const LONGEST: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/longest.wasm"));
 pub(crate) const FJALL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/fjall.wasm"));
 
-/// Answers "row 0" for every conflict: the list at 32768 is all zeroes.
+/// A `by-metadata` body that returns row 0 for every conflict. The list at address 32768 is all zeroes.
 pub(crate) const KEEP_FIRST: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
     (i32.const 64)";
 
-/// What `describe` of a guest returns: the name.
+/// The name that `describe` returns in these test plugins.
 const NAME: &str = "by-hand";
 
 /// A resolver whose `by-metadata` is `body`; `$conflicts` holds the number of conflicts.
@@ -19,7 +19,7 @@ pub(crate) fn resolver(body: &str) -> Vec<u8> {
     resolver_with(NAME, "(memory (export \"memory\") 1)", "(i32.const 16)", body)
 }
 
-/// The same with a name, a memory and a body of `describe` of its own.
+/// Builds a resolver with a custom name, memory declaration, `describe` body and `by-metadata` body.
 pub(crate) fn resolver_with(name: &str, memory: &str, describe: &str, body: &str) -> Vec<u8> {
     let interface = "my-key-store:resolver/resolve@0.1.0";
     let columns = "(param i32)".repeat(14);
@@ -39,7 +39,7 @@ pub(crate) fn resolver_with(name: &str, memory: &str, describe: &str, body: &str
     component(&text, "my-key-store:resolver/resolve@0.1.0", RESOLVE)
 }
 
-/// A storage adapter whose `open` answers with these bytes, whatever it is asked.
+/// Builds a storage adapter whose `open` always returns the bytes `answer`.
 pub(crate) fn adapter(answer: &[u8]) -> Vec<u8> {
     let interface = "my-key-store:storage-adapter/adapter@0.1.0";
     let text = format!(
@@ -58,7 +58,7 @@ pub(crate) fn adapter(answer: &[u8]) -> Vec<u8> {
     component(&text, "my-key-store:storage-adapter/adapter@0.1.0", ADAPTER)
 }
 
-/// The canonical form of `ok(plan)` for the engine `fjall`.
+/// The canonical ABI encoding of `ok(plan)` for the engine `fjall`.
 pub(crate) fn plan(sees: u8, cache_bytes: u64, memtable_bytes: u64, workers: u32) -> Vec<u8> {
     let mut bytes = vec![0; 56];
     bytes[8..12].copy_from_slice(&512u32.to_le_bytes());
@@ -70,7 +70,7 @@ pub(crate) fn plan(sees: u8, cache_bytes: u64, memtable_bytes: u64, workers: u32
     bytes
 }
 
-/// Hands out memory front to back, from 4096.
+/// A bump allocator that starts at address 4096.
 const REALLOC: &str = r#"
     (global $next (mut i32) (i32.const 4096))
     (func (export "cabi_realloc") (param $old i32) (param $old-size i32) (param $align i32) (param $size i32) (result i32)
@@ -81,7 +81,7 @@ const REALLOC: &str = r#"
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
 
-/// At 16 the answer of `describe`: name, version, and no options.
+/// Data segments that put the result of `describe` at address 16: name, version and an empty option list.
 fn about(name: &str) -> String {
     let mut record = Vec::new();
     for word in [128, name.len(), 120, 1, 0, 0] {
@@ -97,9 +97,9 @@ fn escaped(bytes: &[u8]) -> String {
 
 /// The types and functions of an interface, and how its functions are lifted from the core instance `$i`.
 struct Interface {
-    /// Types in order: name and definition. `{}` stands for nothing; names refer to those before.
+    /// The types, as (name, definition). A definition may refer to earlier types.
     types: &'static [(&'static str, &'static str)],
-    /// Functions: name, parameters and result.
+    /// The functions, as (name, signature).
     functions: &'static [(&'static str, &'static str)],
 }
 
@@ -148,8 +148,8 @@ const ADAPTER: &Interface = &Interface {
 
 /// Wraps a core module whose exports are named `<interface>#<function>`.
 ///
-/// A component may only export functions whose types have exported names. So an inner component takes the lifted
-/// functions in and exports them again beside the types, under the names that it gives them.
+/// A component may only export functions whose types have exported names. So an inner component imports the lifted
+/// functions, and re-exports them together with the named types.
 fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     let each = |list: &[(&str, &str)], write: &dyn Fn(&str, &str) -> String| -> String {
         list.iter().map(|(name, what)| write(name, what)).collect()
@@ -197,7 +197,7 @@ fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     wat::parse_str(&text).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
-/// Replaces `$name` where it stands alone.
+/// Replaces `$name` with `$new`, except where `$name` is the prefix of a longer identifier.
 fn rename(text: &str, name: &str, new: &str) -> String {
     text.replace(&format!("${name})"), &format!("${new})")).replace(&format!("${name} "), &format!("${new} "))
 }

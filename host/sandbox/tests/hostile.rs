@@ -1,4 +1,4 @@
-//! Hostile and broken components: the caller gets an error, the next call works.
+//! Tests with hostile and broken plugins: the caller gets an error, and the next call succeeds.
 
 use crate::guests::{self, KEEP_FIRST, resolver, resolver_with};
 use crate::{conflicts, sandbox};
@@ -7,7 +7,7 @@ use mks_sandbox::{Sandbox, SandboxError, SandboxOptions};
 use std::sync::Arc;
 
 const MEMORY: &str = "(memory (export \"memory\") 1)";
-/// Takes some hundred milliseconds. The global is zero at first: every call gets an instance of its own.
+/// A loop that takes a few hundred milliseconds. The global starts at zero, because every call gets a fresh instance.
 const SLOW: &str = "(loop $on
     (global.set $calls (i32.add (global.get $calls) (i32.const 1)))
     (br_if $on (i32.lt_u (global.get $calls) (i32.const 300000000))))";
@@ -16,7 +16,7 @@ fn refusal(sandbox: &Sandbox, bytes: &[u8]) -> SandboxError {
     sandbox.install_resolver("evil.wasm", bytes).expect_err("must be refused")
 }
 
-/// Installs a resolver with this body and asks it to settle two conflicts.
+/// Installs a resolver with this body and calls it with two conflicts.
 fn ask(sandbox: &Sandbox, body: &str) -> Result<Vec<Verdict>, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver(body)).expect("it is a resolver");
     sandbox.settle(hash, &conflicts(2))
@@ -28,7 +28,7 @@ fn assert_lives(sandbox: &Arc<Sandbox>) {
     assert_eq!(sandbox.settle(lww, &conflicts(2)), Ok(vec![Verdict::Keep(1); 2]));
 }
 
-/// Asks for two conflicts, expects a failure that says `reason`, twice, and a sandbox that lives on.
+/// Asserts that two calls of a resolver with this body fail with `reason`, and that the sandbox still works.
 fn assert_fails(body: &str, reason: &str) {
     let (_home, sandbox) = sandbox();
     for _ in 0..2 {
@@ -42,13 +42,13 @@ fn assert_fails(body: &str, reason: &str) {
 
 fn assert_nonsense(body: &str, reason: &str) {
     let (_home, sandbox) = sandbox();
-    let Err(ResolveError::Nonsense(said)) = ask(&sandbox, body) else { panic!("it makes no sense") };
+    let Err(ResolveError::Nonsense(said)) = ask(&sandbox, body) else { panic!("the output must be invalid") };
     assert!(said.contains(reason), "`{said}` does not say `{reason}`");
     assert_lives(&sandbox);
 }
 
 #[test]
-fn an_endless_loop_runs_out_of_time() {
+fn an_endless_loop_times_out() {
     assert_fails("(loop (br 0)) (unreachable)", "no answer within 20 ms");
 }
 
@@ -63,7 +63,7 @@ fn a_trap_is_an_error() {
 }
 
 #[test]
-fn the_message_that_a_component_leaves_is_the_reason() {
+fn the_error_contains_the_panic_message_of_the_plugin() {
     let (_home, sandbox) = sandbox();
     let memory = "(memory (export \"memory\") 1) (data (i32.const 2000) \"\\01mks-panic\\02no rule\\0afor this\\03\")";
     let component = resolver_with("by-hand", memory, "(i32.const 16)", "(unreachable)");
@@ -74,7 +74,7 @@ fn the_message_that_a_component_leaves_is_the_reason() {
 }
 
 #[test]
-fn endless_recursion_overflows_the_guests_stack_and_not_ours() {
+fn endless_recursion_overflows_the_plugin_stack_not_the_host_stack() {
     assert_fails("(call $deeper (local.get $conflicts))", "stack");
 }
 
@@ -84,26 +84,26 @@ fn memory_out_of_bounds_is_a_trap() {
 }
 
 #[test]
-fn an_answer_outside_of_the_guests_memory_is_refused() {
+fn output_outside_the_plugin_memory_is_rejected() {
     let body =
         "(i32.store (i32.const 64) (i32.const 0x7ffffff0)) (i32.store (i32.const 68) (i32.const 2)) (i32.const 64)";
     assert_fails(body, "");
 }
 
 #[test]
-fn an_answer_larger_than_the_cap_is_refused() {
+fn output_larger_than_the_limit_is_rejected() {
     let body = "(drop (memory.grow (i32.const 64)))
         (i32.store (i32.const 64) (i32.const 0)) (i32.store (i32.const 68) (i32.const 1000000)) (i32.const 64)";
     assert_fails(body, "");
 }
 
 #[test]
-fn a_row_that_the_conflict_does_not_have_makes_no_sense() {
+fn a_row_outside_the_conflict_is_rejected() {
     assert_nonsense(&format!("(i32.store (i32.const 32772) (i32.const 2)) {KEEP_FIRST}"), "row 2 of conflict 1");
 }
 
 #[test]
-fn an_answer_of_the_wrong_length_makes_no_sense() {
+fn output_of_the_wrong_length_is_rejected() {
     for length in [0, 1, 3] {
         let body = format!(
             "(i32.store (i32.const 64) (i32.const 32768)) (i32.store (i32.const 68) (i32.const {length})) (i32.const 64)"
@@ -113,7 +113,7 @@ fn an_answer_of_the_wrong_length_makes_no_sense() {
 }
 
 #[test]
-fn an_installed_resolver_remembers_nothing() {
+fn an_installed_resolver_keeps_no_state_between_calls() {
     let (_home, sandbox) = sandbox();
     let body = format!(
         "(i32.store (i32.const 32768) (global.get $calls))
@@ -126,7 +126,7 @@ fn an_installed_resolver_remembers_nothing() {
 }
 
 #[test]
-fn a_resolver_that_is_not_here_is_named() {
+fn the_error_for_an_unknown_resolver_contains_its_hash() {
     let (_home, sandbox) = sandbox();
     let hash = ResolverHash([7; 32]);
     assert_eq!(sandbox.settle(hash, &conflicts(1)), Err(ResolveError::Unknown(hash)));
@@ -158,7 +158,7 @@ fn imports_are_refused_by_name() {
 }
 
 #[test]
-fn a_component_of_another_kind_is_refused_with_what_it_is() {
+fn a_plugin_of_another_kind_is_rejected_with_its_exports() {
     let (_home, sandbox) = sandbox();
     let SandboxError::WrongWorld { expected, found, .. } = refusal(&sandbox, guests::FJALL) else {
         panic!("no adapter")
@@ -174,14 +174,14 @@ fn a_component_of_another_kind_is_refused_with_what_it_is() {
 }
 
 #[test]
-fn what_is_no_component_is_refused() {
+fn bytes_that_are_not_a_component_are_rejected() {
     let (_home, sandbox) = sandbox();
     let core = wat::parse_str("(module)").expect("a module");
     assert!(refusal(&sandbox, &core).to_string().contains("core module"));
     for bytes in [&b""[..], b"\0asm", b"hello", &[0xFF; 64]] {
         assert!(matches!(refusal(&sandbox, bytes), SandboxError::Malformed { .. }), "{bytes:?}");
     }
-    // Native code is never taken from outside, not even our own.
+    // Native code is never accepted as input, even if this sandbox compiled it.
     let native = std::fs::read_dir(_home.path().join("plugins/native")).expect("there").next().expect("one");
     let native = std::fs::read(native.expect("readable").path()).expect("readable");
     assert!(matches!(refusal(&sandbox, &native), SandboxError::Malformed { .. }));
@@ -198,7 +198,7 @@ fn a_truncated_component_is_refused() {
 }
 
 #[test]
-fn a_flipped_bit_is_an_error_or_a_verdict_and_never_the_end() {
+fn a_flipped_bit_in_a_component_never_crashes_the_sandbox() {
     let (_home, sandbox) = sandbox();
     for i in 0..24 {
         let mut bytes = guests::LWW.to_vec();
@@ -212,7 +212,7 @@ fn a_flipped_bit_is_an_error_or_a_verdict_and_never_the_end() {
 }
 
 #[test]
-fn a_component_that_is_small_until_it_is_written_out_is_refused() {
+fn a_small_component_that_expands_too_much_is_rejected() {
     let (_home, sandbox) = sandbox();
     let inner = format!("(component $b (component $a) {})", "(instance (instantiate $a))".repeat(40));
     let text = format!("(component {inner} {})", "(instance (instantiate $b))".repeat(40));
@@ -223,7 +223,7 @@ fn a_component_that_is_small_until_it_is_written_out_is_refused() {
 
 #[test]
 fn a_component_beyond_the_size_limit_is_refused_unread() {
-    // More than any built-in one has.
+    // Larger than any built-in plugin.
     const LIMIT: usize = 1 << 20;
     let home = tempfile::tempdir().expect("a directory");
     let options =
@@ -246,7 +246,7 @@ fn a_file_of_200_mib_is_refused_by_its_size_alone() {
 }
 
 #[test]
-fn an_import_is_refused_with_what_to_change() {
+fn a_forbidden_import_is_rejected_with_advice() {
     let (_home, sandbox) = sandbox();
     let wasi = r#"(component (import "wasi:cli/stdout@0.2.0" (instance (export "get" (func (result u64))))))"#;
     let siblings =
@@ -255,7 +255,7 @@ fn an_import_is_refused_with_what_to_change() {
         let error = refusal(&sandbox, &wat::parse_str(text).expect("a component")).to_string();
         assert!(error.contains(fix), "{error}");
     }
-    // What resolvers may read values by is no import for other kinds.
+    // Only resolvers may import the `siblings` interface.
     let text = r#"(component (import "my-key-store:resolver/siblings@0.1.1"
         (instance (export "key" (func (result (list u8)))))))"#;
     let bytes = wat::parse_str(text).expect("a component");
@@ -273,7 +273,7 @@ fn a_memory_that_starts_beyond_the_cap_is_refused() {
 }
 
 #[test]
-fn who_can_not_say_who_he_is_is_not_installed() {
+fn a_plugin_with_a_failing_describe_or_an_invalid_name_is_rejected() {
     let (_home, sandbox) = sandbox();
     for describe in ["(unreachable)", "(loop (br 0)) (unreachable)", "(i32.const 0x7fffffff)"] {
         let bytes = resolver_with("by-hand", MEMORY, describe, KEEP_FIRST);
@@ -290,7 +290,7 @@ fn resolvers_are_installed_up_to_a_limit_and_each_once() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), resolvers_max: 1, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
-    let first = sandbox.install_resolver("a", &resolver(KEEP_FIRST)).expect("room for one");
+    let first = sandbox.install_resolver("a", &resolver(KEEP_FIRST)).expect("within the limit");
     assert_eq!(sandbox.install_resolver("a", &resolver(KEEP_FIRST)), Ok(first));
     assert_eq!(sandbox.install_resolver("lww", guests::LWW), Ok(Sandbox::builtin_resolvers()[0].1));
     let second = sandbox.install_resolver("b", &resolver("(unreachable)"));
@@ -298,7 +298,7 @@ fn resolvers_are_installed_up_to_a_limit_and_each_once() {
 }
 
 #[test]
-fn a_batch_beyond_the_limit_is_refused_before_the_guest_sees_it() {
+fn an_oversized_batch_is_rejected_before_the_plugin_is_called() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), batch_rows_max: 10, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
@@ -328,9 +328,9 @@ fn columns_that_contradict_each_other_are_an_error() {
 }
 
 #[test]
-fn a_resolver_that_answers_but_keeps_the_writer_waiting_is_not_asked_any_more() {
+fn a_slow_resolver_that_blocks_the_writer_thread_is_suspended() {
     let home = tempfile::tempdir().expect("a directory");
-    // It is no matter of the deadline.
+    // Use a long deadline, so that no call times out.
     let options =
         SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
@@ -340,14 +340,14 @@ fn a_resolver_that_answers_but_keeps_the_writer_waiting_is_not_asked_any_more() 
     while sandbox.has(hash) {
         assert_eq!(sandbox.settle(hash, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
         calls += 1;
-        assert!(calls < 100, "nobody noticed");
+        assert!(calls < 100, "the slow resolver was not suspended");
     }
     let suspended = sandbox.suspended();
     assert!(matches!(&suspended[..], [(_, reason)] if reason.contains("it is slow")), "{suspended:?}");
 }
 
 #[test]
-fn after_five_failures_within_a_minute_a_resolver_is_not_asked_any_more_until_it_may_again() {
+fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver("(unreachable)")).expect("it is a resolver");
     for _ in 0..5 {
@@ -372,10 +372,10 @@ fn after_five_failures_within_a_minute_a_resolver_is_not_asked_any_more_until_it
 }
 
 #[test]
-fn a_node_without_room_for_an_instance_holds_it_against_no_resolver() {
+fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     let home = tempfile::tempdir().expect("a directory");
     let (slow, quick) = (resolver(&format!("{SLOW}{KEEP_FIRST}")), resolver(KEEP_FIRST));
-    // The smallest pool that has room for one call beside the built-in resolvers.
+    // Find the smallest pool that has a slot for one call in addition to the built-in resolvers.
     let open = |instances_max| {
         let options =
             SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };
@@ -384,7 +384,7 @@ fn a_node_without_room_for_an_instance_holds_it_against_no_resolver() {
         let hashes = (install(&slow).ok()?, install(&quick).ok()?);
         Some((sandbox, hashes))
     };
-    let (sandbox, (slow, quick)) = (1..64).find_map(open).expect("one of them is enough");
+    let (sandbox, (slow, quick)) = (1..64).find_map(open).expect("a pool of under 64 slots is enough");
     assert_eq!(sandbox.settle(quick, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
     let refused = std::thread::scope(|scope| {
         let busy = scope.spawn(|| while matches!(sandbox.settle(slow, &conflicts(1)), Err(ResolveError::NoRoom(_))) {});
@@ -398,7 +398,7 @@ fn a_node_without_room_for_an_instance_holds_it_against_no_resolver() {
         }
         refused
     });
-    assert!(refused > 5, "the other call took the only place");
+    assert!(refused > 5, "the slow call must hold the only free slot");
     assert_eq!((sandbox.suspended(), sandbox.has(quick)), (vec![], true));
     assert!(sandbox.shortages() >= refused);
     let quick = sandbox.counters().resolvers.into_iter().find(|resolver| resolver.hash == quick).expect("it is there");

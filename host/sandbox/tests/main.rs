@@ -1,5 +1,4 @@
-//! What the sandbox promises: the built-in components say what the native rules say, and no component, however hostile,
-//! gets more than an error for its caller.
+//! Tests of the sandbox. Built-in plugins must match the native rules, and a hostile plugin can cause only an error.
 
 mod adapters;
 mod cache;
@@ -19,7 +18,7 @@ use mks_sandbox::{Sandbox, SandboxOptions};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// A sandbox in a directory of its own, which lives as long as the pair does.
+/// Creates a sandbox in a temporary directory. The directory is deleted when the `TempDir` is dropped.
 fn sandbox() -> (TempDir, Arc<Sandbox>) {
     let home = tempfile::tempdir().expect("a directory");
     let sandbox = sandbox_in(&home);
@@ -31,7 +30,7 @@ fn sandbox_in(home: &TempDir) -> Arc<Sandbox> {
     Sandbox::new(options).expect("a sandbox")
 }
 
-/// `count` conflicts of two versions, of which the second is the newer.
+/// Builds `count` conflicts of two versions each. The second version is the newer.
 fn conflicts(count: u64) -> Columns {
     let mut columns = Columns::default();
     for i in 0..count {

@@ -1,20 +1,20 @@
-//! Components of core modules that are written by hand, wrapped by wit-component as a contract's text says.
+//! Test plugins: core modules in WebAssembly text format, which `wit-component` wraps according to a WIT contract.
 
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
 const COMMON: &str = include_str!("../../../proto/plugin/common.wit");
-/// The contracts of today.
+/// The current contracts.
 pub(crate) const RESOLVER: &str = include_str!("../../../proto/plugin/resolver.wit");
 pub(crate) const DATATYPE: &str = include_str!("../../../proto/plugin/datatype.wit");
-/// The contracts that the first nodes spoke: what was built against them must load for ever.
+/// The first released contracts. Plugins built against them must always load.
 pub(crate) const RESOLVER_0_1_0: &str = include_str!("../../../proto/past/resolver-0.1.0.wit");
 
 pub(crate) const STORAGE_ADAPTER: &str = include_str!("../../../proto/plugin/storage-adapter.wit");
 const STORAGE_ENGINE: &str = include_str!("../../../proto/plugin/storage-engine.wit");
 pub(crate) const STORAGE_ADAPTER_0_1_0: &str = include_str!("../../../proto/past/storage-adapter-0.1.0.wit");
 
-/// Hands out memory front to back, from 65536 on.
+/// A bump allocator that starts at address 65536.
 const REALLOC: &str = r#"
     (global $next (mut i32) (i32.const 65536))
     (func (export "cabi_realloc") (param i32 i32) (param $align i32) (param $size i32) (result i32)
@@ -24,13 +24,13 @@ const REALLOC: &str = r#"
             (i32.sub (i32.const 0) (local.get $align))))
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
-/// Name, at 128, and version, at 120; the record of both at 16.
+/// Data segments with the name at address 128, the version at 120, and the `describe` result at 16.
 const ABOUT: &str = r#"
     (data (i32.const 16) "\80\00\00\00\07\00\00\00\78\00\00\00\01\00\00\00")
     (data (i32.const 120) "1")
     (data (i32.const 128) "by-hand")"#;
 
-/// `imports` come first in a module; `functions` are the rest.
+/// Builds a component for `world` from a core module's `imports` and `functions`, both in WebAssembly text format.
 pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &str) -> Vec<u8> {
     let memory = r#"(memory (export "memory") 3)"#;
     let text = format!("(module {imports} {memory} {ABOUT} {REALLOC} {functions})");
@@ -44,7 +44,8 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     encoded.unwrap_or_else(|error| panic!("{error:#}\n{text}"))
 }
 
-/// A resolver of metadata, whose `by-metadata` is `body`; `$conflicts` is how many, `$ends` where their ends are.
+/// Builds a resolver whose `by-metadata` is `body`. `$conflicts` is the number of conflicts, and `$ends` points to
+/// their end offsets.
 pub(crate) fn resolver(contract: &str, version: &str, body: &str) -> Vec<u8> {
     component(contract, "resolver", "", &resolve(version, body))
 }
@@ -59,18 +60,19 @@ fn resolve(version: &str, body: &str) -> String {
     )
 }
 
-/// Answers with the words at 32768.
+/// A `by-metadata` body that returns the `u32` values at address 32768.
 pub(crate) const ANSWERS: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
     (i32.const 64)";
 
-/// A resolver that always asks by value, and whose `by-value` is `body`. `$value`, `$read` and `$key` are its imports.
+/// Builds a resolver that always requests values, and whose `by-value` is `body`. It imports `$value`, `$read` and
+/// `$key`.
 pub(crate) fn value_resolver(body: &str) -> Vec<u8> {
     value_resolver_with(ANSWERS, body)
 }
 
-/// The same with a `by-metadata` of its own.
+/// Builds a value resolver with custom bodies for `by-metadata` and `by-value`.
 pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     let imports = r#"
         (import "my-key-store:resolver/siblings@0.1.1" "key" (func $key (param i32)))
@@ -87,7 +89,7 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
         resolve = resolve("0.1.1", by_metadata),
         body = body,
     );
-    // A parameter needs a group of its own to have a name.
+    // In the text format, a named parameter needs its own `param` clause.
     component(
         RESOLVER,
         "value-resolver",
@@ -96,8 +98,8 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     )
 }
 
-/// A data type whose `update` and `merge` are `body`, and which accepts everything else. Zeroes at 256 are `ok` of
-/// nothing.
+/// Builds a data type whose `update` and `merge` are `body`. Its other functions return the zeroes at address 256,
+/// which encode an empty `ok`.
 pub(crate) fn data_type(body: &str) -> Vec<u8> {
     let functions = format!(
         r#"(func $deeper (param i32) (result i32) (i32.add (i32.const 1) (call $deeper (local.get 0))))
@@ -113,10 +115,10 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
     component(DATATYPE, "datatype", "", &functions)
 }
 
-/// A storage engine whose `get` is `body`, and which holds nothing; `$create` is one of its imports.
+/// Builds an empty storage engine whose `get` is `body`. It imports `$create`.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
-    // Zeroes at 256 are `ok` of nothing, whatever is asked.
+    // The zeroes at address 256 encode an empty `ok` for every result type.
     let engine = "my-key-store:storage-engine/engine@0.1.0";
     let batch = "(param i32)".repeat(12);
     let functions = format!(
@@ -133,14 +135,15 @@ pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     component(STORAGE_ENGINE, "storage-engine", create, &functions)
 }
 
-/// A storage adapter that plans the engine fjall and sees nothing.
+/// Builds a storage adapter that selects the engine fjall and does not intercept values.
 pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// The exports of a storage adapter. Its plan lies at 256, and its engine's name are the first bytes of `fjall`.
+/// The exports of a storage adapter. The plan is at address 256, and its engine name is the first `engine_bytes` bytes
+/// of `fjall`.
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
-    // Two workers, and nothing for cache and memtables.
+    // The plan has two workers, and zero bytes for cache and memtables.
     format!(
         r#"(data (i32.const 256) "\00\00\00\00\00\00\00\00\00\02\00\00\{engine_bytes:02x}\00\00\00\{sees:02x}")
         (data (i32.const 308) "\02")
@@ -151,11 +154,12 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
     )
 }
 
-/// An adapter that sees values and whose `pack` and `unpack` are bodies with `$values`, `$ends` and how many there are.
+/// Builds a value adapter with the given `pack` and `unpack` bodies. They can use `$values`, `$values_bytes`, `$ends`
+/// and `$rows`.
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The answer of `start`, at 600: fine, no settings, the form at 640, no random bytes.
+    // The result of `start` is at address 600: `ok`, no settings, the format name at 640, and no random bytes.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -1,4 +1,4 @@
-//! The built-in resolvers, against the rules in `mks_logic`.
+//! Compares the built-in resolvers with the native rules in `mks_logic`.
 
 use crate::{conflicts, guests, sandbox};
 use mks_logic::id::{Dot, Incarnation, NodeId};
@@ -19,12 +19,12 @@ fn hash_of(name: &str) -> ResolverHash {
     builtin.into_iter().find(|(builtin, _)| *builtin == name).expect("a built-in resolver").1
 }
 
-/// Clock, size, tombstone and digest of a version.
+/// The timestamp, size, tombstone flag and digest of a version.
 type Facts = (u64, u32, bool, u64);
 /// Versions by node, incarnation and counter.
 type Siblings = BTreeMap<(u64, u64, u64), Facts>;
 
-/// What a version is beside its dot; small ranges, so that ties are common.
+/// Generates the metadata of a version. The ranges are small, so that ties are common.
 fn facts() -> impl Strategy<Value = Facts> {
     (0..4u64, 0..3u32, any::<bool>(), 0..3u64)
 }
@@ -33,7 +33,7 @@ fn siblings() -> impl Strategy<Value = Siblings> {
     proptest::collection::btree_map((0..4u64, 1..3u64, 1..4u64), facts(), 1..6)
 }
 
-/// The columns, and by conflict each row's stamp and dot.
+/// Builds the resolver's input columns, and the timestamp and dot of each row, grouped by conflict.
 fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Stamp, Dot)>>) {
     let mut columns = Columns::default();
     let mut rows = Vec::new();
@@ -57,7 +57,7 @@ fn position(rows: &[(Stamp, Dot)], kept: &(Stamp, Dot)) -> Verdict {
 
 proptest! {
     #[test]
-    fn lww_keeps_the_greatest_stamp(batch in proptest::collection::vec(siblings(), 0..20)) {
+    fn lww_keeps_the_latest_timestamp(batch in proptest::collection::vec(siblings(), 0..20)) {
         let (columns, rows) = build(&batch);
         let expected: Vec<_> = rows.iter().map(|rows| position(rows, rows.iter().max().expect("not empty"))).collect();
         prop_assert_eq!(SHARED.1.settle(hash_of("lww"), &columns), Ok(expected));
@@ -70,7 +70,7 @@ proptest! {
     }
 
     #[test]
-    fn first_write_wins_keeps_the_least_stamp(batch in proptest::collection::vec(siblings(), 0..20)) {
+    fn first_write_wins_keeps_the_earliest_timestamp(batch in proptest::collection::vec(siblings(), 0..20)) {
         let (columns, rows) = build(&batch);
         let expected: Vec<_> = rows.iter().map(|rows| position(rows, rows.iter().min().expect("not empty"))).collect();
         prop_assert_eq!(SHARED.1.settle(hash_of("first-write-wins"), &columns), Ok(expected));
@@ -78,7 +78,7 @@ proptest! {
 }
 
 #[test]
-fn every_built_in_resolver_keeps_the_laws() {
+fn every_built_in_resolver_obeys_the_laws() {
     let (_home, sandbox) = sandbox();
     for (name, bytes) in [("lww", guests::LWW), ("longest", guests::LONGEST)] {
         let Ok(Plugin::Resolver(resolver)) = sandbox.inspect(name, bytes) else { panic!("{name} is a resolver") };
@@ -109,7 +109,7 @@ fn a_built_in_resolver_serves_every_batch_from_one_warm_instance() {
 }
 
 #[test]
-fn threads_settle_at_the_same_time() {
+fn threads_can_resolve_conflicts_concurrently() {
     let (_home, sandbox) = sandbox();
     std::thread::scope(|scope| {
         for _ in 0..4 {

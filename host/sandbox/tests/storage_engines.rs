@@ -1,4 +1,4 @@
-//! Storage engines: the built-in one under the laws, and components that do what no engine should.
+//! Tests of storage engine plugins: `bitcask` obeys the laws, and misbehaving engines are contained.
 
 use crate::modules::{storage_engine, value_adapter};
 use crate::sandbox;
@@ -27,7 +27,7 @@ fn store_options(engine: Arc<StorageEngine>, directory: &Path) -> Options {
     Options { directory: directory.join("store"), engine, components, reserve_bytes: 0, ..Options::default() }
 }
 
-/// A directory in which no name is any good.
+/// An empty directory that rejects every file name.
 struct NoFiles;
 
 impl Files for NoFiles {
@@ -72,7 +72,7 @@ impl Files for NoFiles {
     }
 }
 
-/// An engine that holds nothing, and whose `get` is `body`.
+/// Opens an empty storage engine whose `get` is `body`.
 fn by_hand(body: &str) -> Box<dyn GuestEngine> {
     let home = tempfile::tempdir().expect("a directory");
     let directory = home.path().join("plugins");
@@ -84,7 +84,7 @@ fn by_hand(body: &str) -> Box<dyn GuestEngine> {
 }
 
 #[test]
-fn bitcask_keeps_the_laws_as_a_component_too() {
+fn bitcask_obeys_the_laws_inside_the_sandbox() {
     let (_home, sandbox) = sandbox();
     let bitcask = engine(&sandbox, &BITCASK, &[("segment", "1 KiB")]);
     if let Err(broken) = check::engine(&bitcask, &check::Options { cases: 200, ..check::Options::default() }) {
@@ -93,7 +93,7 @@ fn bitcask_keeps_the_laws_as_a_component_too() {
 }
 
 #[test]
-fn a_call_that_fails_is_the_end_of_the_engine_and_every_other_one_says_so() {
+fn after_a_failed_call_the_engine_returns_the_same_fatal_error() {
     let name_outside = "(call $create (i32.const 1024) (i32.const 9) (i32.const 2048)) (i32.const 256)";
     let greedy = "(loop $again (br_if $again (i32.ne (memory.grow (i32.const 256)) (i32.const -1)))) (i32.const 256)";
     let bodies = [
@@ -121,7 +121,7 @@ fn a_scan_that_would_never_end_is_a_failure() {
 }
 
 #[test]
-fn options_that_can_not_be_used_are_refused_in_words() {
+fn invalid_options_are_rejected_with_an_explanation() {
     let (home, sandbox) = sandbox();
     let refused = |config: &AdapterConfig| sandbox.adapter(&BITCASK, config).expect_err("it is refused").to_string();
     assert!(refused(&config(&[("cache", "1 MiB")])).contains("no option `cache`; it knows segment"));
@@ -133,7 +133,7 @@ fn options_that_can_not_be_used_are_refused_in_words() {
 }
 
 #[test]
-fn only_an_engine_may_have_files() {
+fn only_a_storage_engine_may_import_files() {
     let (home, sandbox) = sandbox();
     let found = sandbox.inspect("an engine", &storage_engine("(i32.const 256)")).expect("it may run");
     assert!(matches!(found, Plugin::Engine(engine) if engine.info().name == "by-hand"));
@@ -145,13 +145,13 @@ fn only_an_engine_may_have_files() {
 }
 
 #[test]
-fn a_store_whose_engine_nobody_gave_says_which_one_it_needs() {
+fn opening_a_store_without_its_engine_plugin_names_the_plugin() {
     let (home, sandbox) = sandbox();
     let options = store_options(engine(&sandbox, &BITCASK, &[]), home.path());
     drop(open(&options).expect("a new one"));
     for engine in [options.engine, Engine::Fjall] {
         let refused = open(&Options { engine, components: Components::default(), ..options.clone() });
-        let refused = refused.err().expect("nobody can read it");
+        let refused = refused.err().expect("the engine plugin is missing");
         assert!(matches!(refused, OpenError::NoComponent { .. }), "{refused}");
         assert!(
             refused.to_string().contains("bitcask") && refused.to_string().contains("storage.previous_adapters"),

@@ -1,5 +1,5 @@
-//! A store behind the built-in adapters, which are real components here: every engine does all that it does without
-//! them.
+//! Tests of a store behind the built-in adapters, running in the sandbox. Every engine must behave as it does without
+//! adapters.
 
 use crate::sandbox;
 use mks_logic::port::{Adapt, Change, Durability, Store, Table, UNREADABLE};
@@ -18,7 +18,7 @@ fn opened(sandbox: &Sandbox, name: &'static str) -> Arc<dyn Adapt> {
     sandbox.adapter(&AdapterSource::Builtin(name), &config).expect("it starts").values.expect("it sees values")
 }
 
-/// Each of the adapters, and all of them in the order that makes sense.
+/// Returns the adapter chains to test: each adapter alone, and compression followed by encryption.
 fn chains(sandbox: &Sandbox) -> Vec<Adapters> {
     let chains: [&[&str]; 3] = [&["compress"], &["encrypt"], &["compress", "encrypt"]];
     let adapters = |names: &[&'static str]| names.iter().map(|name| opened(sandbox, name)).collect();
@@ -26,7 +26,7 @@ fn chains(sandbox: &Sandbox) -> Vec<Adapters> {
 }
 
 fn options(engine: Engine, directory: &Path) -> Options {
-    // Small, so that flushes and compactions come.
+    // Use small sizes to trigger flushes and compactions.
     let (cache_bytes, memtable_bytes, reserve_bytes) = (1 << 20, 128 << 10, 0);
     Options { directory: directory.into(), engine, cache_bytes, memtable_bytes, reserve_bytes, ..Options::default() }
 }
@@ -36,7 +36,7 @@ fn store(engine: Engine, directory: &Path, adapters: &Adapters) -> Arc<dyn Store
 }
 
 #[test]
-fn every_engine_behaves_behind_each_adapter_and_survives_reopening() {
+fn every_engine_conforms_behind_each_adapter_and_survives_reopening() {
     let (_home, sandbox) = sandbox();
     for adapters in chains(&sandbox) {
         for &engine in BUILT {
@@ -55,7 +55,7 @@ fn every_engine_behaves_behind_each_adapter_and_survives_reopening() {
     }
 }
 
-/// All bytes of all files below a directory.
+/// Concatenates the contents of all files below a directory.
 fn bytes_of(directory: &Path) -> Vec<u8> {
     let mut all = Vec::new();
     for entry in fs::read_dir(directory).expect("readable").flatten() {
@@ -66,8 +66,8 @@ fn bytes_of(directory: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn no_file_shows_what_was_encrypted() {
-    const SHOWN: &[u8] = b"a value that anybody would find";
+fn no_file_contains_the_plaintext_of_an_encrypted_value() {
+    const SHOWN: &[u8] = b"a value that is easy to find";
     let (_home, sandbox) = sandbox();
     for (names, shows) in [(&[][..], true), (&["encrypt"][..], false), (&["compress", "encrypt"][..], false)] {
         let directory = tempfile::tempdir().expect("a directory");
@@ -79,12 +79,12 @@ fn no_file_shows_what_was_encrypted() {
         drop(store);
         let bytes = bytes_of(directory.path());
         assert_eq!(bytes.windows(SHOWN.len()).any(|window| window == SHOWN), shows, "{names:?}");
-        assert!(!bytes.windows(16).any(|window| window == [7; 16]), "the secret is on no disk");
+        assert!(!bytes.windows(16).any(|window| window == [7; 16]), "the secret must not be on disk");
     }
 }
 
 #[test]
-fn a_value_in_another_ones_place_is_no_value() {
+fn an_encrypted_value_copied_to_another_key_is_unreadable() {
     let (_home, sandbox) = sandbox();
     let directory = tempfile::tempdir().expect("a directory");
     let adapters = Adapters { chain: vec![opened(&sandbox, "encrypt")], earlier: Vec::new() };
@@ -96,7 +96,7 @@ fn a_value_in_another_ones_place_is_no_value() {
     let store = store(Engine::Fjall, directory.path(), &adapters);
     store.apply(vec![put("a", "poor"), put("b", "rich")], Durability::Sync).expect("it is applied");
     drop(store);
-    // Whoever has the disk and no key.
+    // Simulate an attacker who has the disk but not the encryption key.
     let marker = directory.path().join("live/marker");
     let text = fs::read_to_string(&marker).expect("readable");
     let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();

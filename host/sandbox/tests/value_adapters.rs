@@ -1,4 +1,4 @@
-//! Adapters that see values: the built-in ones, and components that answer what can't be.
+//! Tests of value adapters: the built-in adapters, and plugins that return invalid output.
 
 use crate::guests::FJALL;
 use crate::modules::{STORAGE_ADAPTER, STORAGE_ADAPTER_0_1_0, storage_adapter, value_adapter};
@@ -23,7 +23,7 @@ fn opened(sandbox: &Sandbox, source: &AdapterSource, config: &AdapterConfig) -> 
     sandbox.adapter(source, config).expect("it starts").values.expect("it sees values")
 }
 
-/// A component in a file.
+/// Writes a component to a file, and returns the file as an adapter source.
 fn source(home: &TempDir, bytes: &[u8]) -> AdapterSource {
     let path = home.path().join("adapter.wasm");
     fs::write(&path, bytes).expect("writable");
@@ -44,7 +44,7 @@ fn rows(values: &[(&str, &[u8])]) -> Rows {
 }
 
 #[test]
-fn the_built_in_adapters_give_back_what_they_were_given() {
+fn values_survive_a_round_trip_through_the_built_in_adapters() {
     let (_home, sandbox) = sandbox();
     let long = vec![9; 1 << 20];
     let plain = rows(&[("a", b""), ("b", b"value"), ("c", &[7; 3_000]), ("d", &long)]);
@@ -57,12 +57,12 @@ fn the_built_in_adapters_give_back_what_they_were_given() {
         assert_eq!(packed, plain);
         let counters = adapter.counters();
         assert_eq!((counters.packed, counters.unpacked, counters.damaged, counters.failures), (4, 4, 0, 0));
-        assert!(adapter.pack(&mut Rows::default()).is_ok(), "nothing is no error");
+        assert!(adapter.pack(&mut Rows::default()).is_ok(), "an empty batch is valid");
     }
 }
 
 #[test]
-fn what_the_component_packs_the_native_code_unpacks_and_the_other_way_round() {
+fn the_sandboxed_and_the_native_adapters_use_the_same_format() {
     use mks_guest_sdk::value_adapter::Opened;
     let (_home, sandbox) = sandbox();
     let compress = opened(&sandbox, &COMPRESS, &AdapterConfig::default());
@@ -84,7 +84,7 @@ fn what_the_component_packs_the_native_code_unpacks_and_the_other_way_round() {
 }
 
 #[test]
-fn no_two_values_are_encrypted_alike_and_only_the_same_key_and_name_opens_them() {
+fn ciphertexts_differ_and_decrypt_only_with_the_same_key_and_name() {
     let (_home, sandbox) = sandbox();
     let encrypt = opened(&sandbox, &ENCRYPT, &with_key(1));
     let mut packed = rows(&[("a", b"same"), ("a", b"same"), ("b", b"same")]);
@@ -103,7 +103,7 @@ fn no_two_values_are_encrypted_alike_and_only_the_same_key_and_name_opens_them()
 }
 
 #[test]
-fn options_and_secrets_that_can_not_be_used_are_refused_in_words() {
+fn invalid_options_and_secrets_are_rejected_with_an_explanation() {
     let (_home, sandbox) = sandbox();
     let refused = |source: &AdapterSource, config: &AdapterConfig| {
         sandbox.adapter(source, config).expect_err("it is refused").to_string()
@@ -131,7 +131,7 @@ fn an_adapter_that_names_no_engine_gives_no_plan() {
     assert!(error.to_string().contains("names no engine"), "{error}");
 }
 
-/// Leaves every value as it is: the columns that were given are the answer.
+/// A `pack` or `unpack` body that returns its input columns unchanged.
 const AS_IT_IS: &str = "
     (i32.store (i32.const 64) (local.get $values)) (i32.store (i32.const 68) (local.get $values_bytes))
     (i32.store (i32.const 72) (local.get $ends)) (i32.store (i32.const 76) (local.get $rows))
@@ -139,7 +139,7 @@ const AS_IT_IS: &str = "
     (i32.const 64)";
 
 #[test]
-fn a_component_of_somebody_else_sees_values_too() {
+fn a_third_party_adapter_can_intercept_values() {
     let (_home, _sandbox, opened) = by_hand(AS_IT_IS, AS_IT_IS).expect("an adapter");
     let adapter = opened.values.expect("it sees values");
     assert_eq!((adapter.form(), opened.plan.is_some()), ("by-hand as-is/1", false));
@@ -150,7 +150,7 @@ fn a_component_of_somebody_else_sees_values_too() {
 }
 
 #[test]
-fn answers_of_the_wrong_shape_and_failures_are_errors_and_the_next_call_works() {
+fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
     let with = |change: &str| AS_IT_IS.replacen("\n    (i32.const 64)", &format!("\n    {change} (i32.const 64)"), 1);
     let fewer = with("(i32.store (i32.const 76) (i32.const 1))");
     let more = with("(i32.store (i32.const 72) (i32.const 40000)) (i32.store (i32.const 76) (i32.const 9))");
@@ -192,7 +192,7 @@ fn answers_of_the_wrong_shape_and_failures_are_errors_and_the_next_call_works() 
 }
 
 #[test]
-fn the_built_in_adapters_keep_the_laws() {
+fn the_built_in_adapters_obey_the_laws() {
     let (_home, sandbox) = sandbox();
     for (source, config) in [(COMPRESS, AdapterConfig::default()), (ENCRYPT, with_key(1))] {
         let adapter = opened(&sandbox, &source, &config);
@@ -204,7 +204,7 @@ fn the_built_in_adapters_keep_the_laws() {
     }
 }
 
-/// Does this to values on their way to the engine, and nothing on their way back.
+/// A faulty adapter that applies a function in `pack` and does nothing in `unpack`.
 struct Wrong(fn(&mut Rows));
 
 impl Adapt for Wrong {
@@ -223,12 +223,12 @@ impl Adapt for Wrong {
 }
 
 #[test]
-fn adapters_that_lose_values_or_seal_nothing_are_found_out() {
+fn the_check_detects_lost_values_missed_tampering_and_leaked_secrets() {
     let secrets = with_key(7).secrets;
     let broken = |wrong: fn(&mut Rows), secrets: &[(String, Vec<u8>)]| -> Box<Broken> {
         let found = check::adapter(&Wrong(wrong), secrets, &[], &Options::default()).expect_err("it breaks a law");
         let again = check::adapter(&Wrong(wrong), secrets, &[], &Options { seed: found.seed, cases: 1, until: None });
-        assert_eq!(again.as_ref(), Err(&found), "the seed shows it again");
+        assert_eq!(again.as_ref(), Err(&found), "the seed must reproduce the failure");
         found
     };
     assert_eq!(broken(|rows| rows.values.fill(0), &[]).law, Law::Value);
@@ -255,7 +255,7 @@ fn an_adapter_of_the_first_contract_still_plans_an_engine() {
     let old = source(&home, &storage_adapter(STORAGE_ADAPTER_0_1_0, "0.1.0"));
     let plan = sandbox.plan(&old, &[], 64 << 20).expect("built against 0.1.0");
     assert_eq!((plan.engine.as_str(), plan.adapter.as_str()), ("fjall", "by-hand"));
-    assert_eq!(sandbox.plan(&source(&home, FJALL), &[], 64 << 20).expect("of today").engine, "fjall");
+    assert_eq!(sandbox.plan(&source(&home, FJALL), &[], 64 << 20).expect("the current contract").engine, "fjall");
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn an_adapter_of_another_version_is_refused_with_both_versions() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
     #[test]
-    fn a_chain_of_both_gives_back_any_values(
+    fn any_values_survive_a_round_trip_through_compress_and_encrypt(
         values in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..400), 0..40),
     ) {
         thread_local!(static SHARED: (TempDir, Arc<Sandbox>) = sandbox());

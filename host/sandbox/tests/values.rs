@@ -1,4 +1,4 @@
-//! Resolvers that look at values: what they may read, what they may answer, and the contracts that were spoken before.
+//! Tests of value resolvers (allowed reads and valid verdicts), and of compatibility with older contracts.
 
 use crate::modules::{self, ANSWERS, RESOLVER, RESOLVER_0_1_0, value_resolver, value_resolver_with};
 use crate::{conflicts, sandbox};
@@ -9,7 +9,7 @@ use mks_sandbox::{Moment, Outcome, Plugin, Sandbox, SandboxError, Values};
 
 const CART: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cart-merge.wasm"));
 
-/// `verdict` at 64: the case, then two words.
+/// A function body that returns a `verdict` at address 64: the variant's case, then two 32-bit words.
 fn verdict(case: u32, first: &str, second: u32) -> String {
     format!(
         "(i32.store8 (i32.const 64) (i32.const {case})) (i32.store (i32.const 68) {first})
@@ -22,14 +22,14 @@ fn values(values: &[&str]) -> Values {
     Values { key: bytes::Bytes::from_static(b"key"), values }
 }
 
-/// Settles one conflict of the values "one" and "two".
+/// Resolves one conflict between the values "one" and "two", with a resolver whose `by-value` is `body`.
 fn settle(sandbox: &Sandbox, body: &str) -> Result<Outcome, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &value_resolver(body)).expect("it is a resolver");
     sandbox.settle_by_value(hash, &conflicts(1), values(&["one", "two"]))
 }
 
 #[test]
-fn a_component_of_the_first_contract_still_loads_and_settles() {
+fn a_resolver_built_for_the_first_contract_still_loads_and_runs() {
     let (_home, sandbox) = sandbox();
     let old = modules::resolver(RESOLVER_0_1_0, "0.1.0", ANSWERS);
     let hash = sandbox.install_resolver("old.wasm", &old).expect("built against 0.1.0");
@@ -38,7 +38,7 @@ fn a_component_of_the_first_contract_still_loads_and_settles() {
 }
 
 #[test]
-fn a_component_of_another_version_is_refused_with_both_versions_and_the_way_out() {
+fn an_unsupported_contract_version_is_rejected_with_versions_and_advice() {
     let (_home, sandbox) = sandbox();
     let contract = RESOLVER.replace("resolver@0.1.1", "resolver@0.2.0");
     let later = modules::resolver(&contract, "0.2.0", ANSWERS);
@@ -51,7 +51,7 @@ fn a_component_of_another_version_is_refused_with_both_versions_and_the_way_out(
 }
 
 #[test]
-fn verdicts_by_value_come_back_as_they_were_given() {
+fn by_value_verdicts_are_returned_unchanged() {
     let (_home, sandbox) = sandbox();
     assert_eq!(settle(&sandbox, &verdict(0, "(i32.const 1)", 0)), Ok(Outcome::Keep(1)));
     assert_eq!(settle(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
@@ -62,7 +62,7 @@ fn verdicts_by_value_come_back_as_they_were_given() {
 #[test]
 fn values_and_the_key_can_be_read_whole_and_in_pieces() {
     let (_home, sandbox) = sandbox();
-    // The list that an import returns lies at 80: where, and how long.
+    // The import writes the address and the length of the returned list to address 80.
     let merged = verdict(3, "(i32.load (i32.const 80))", 3);
     for (read, expected) in [
         ("(call $value (i32.const 1) (i32.const 80))", "two"),
@@ -78,7 +78,7 @@ fn values_and_the_key_can_be_read_whole_and_in_pieces() {
 }
 
 #[test]
-fn verdicts_that_name_no_row_or_grow_without_bound_make_no_sense() {
+fn verdicts_with_invalid_rows_or_an_oversized_value_are_rejected() {
     let (_home, sandbox) = sandbox();
     let descending = format!("(i32.store (i32.const 80) (i32.const 1)) {}", verdict(1, "(i32.const 80)", 2));
     for body in [
@@ -95,7 +95,7 @@ fn verdicts_that_name_no_row_or_grow_without_bound_make_no_sense() {
 }
 
 #[test]
-fn what_goes_wrong_by_value_is_an_error_that_says_what() {
+fn a_failed_by_value_call_returns_the_reason() {
     let (_home, sandbox) = sandbox();
     let long = "x".repeat(10_000);
     for (body, said) in [
@@ -110,7 +110,7 @@ fn what_goes_wrong_by_value_is_an_error_that_says_what() {
         let Err(ResolveError::Failed(reason)) = settle(&sandbox, body) else { panic!("{body} must fail") };
         assert!(reason.contains(said), "`{reason}` does not say `{said}`");
     }
-    // Reads are metered: the same memory over and over would otherwise copy for as long as the deadline allows.
+    // Reads are metered. Otherwise a plugin that reuses one buffer could make the host copy data until the deadline.
     let reads = "(loop (call $read (i32.const 0) (i32.const 0) (i32.const 2000) (i32.const 80))
         (global.set $next (i32.const 65536)) (br 0)) (unreachable)";
     let hash = sandbox.install_resolver("reader.wasm", &value_resolver(reads)).expect("a resolver");
@@ -120,7 +120,7 @@ fn what_goes_wrong_by_value_is_an_error_that_says_what() {
 }
 
 #[test]
-fn values_are_out_of_reach_outside_of_by_value() {
+fn values_can_only_be_read_during_by_value() {
     let (_home, sandbox) = sandbox();
     let peeks = format!("(call $key (i32.const 80)) {ANSWERS}");
     let component = value_resolver_with(&peeks, &verdict(2, "(i32.const 0)", 0));
@@ -130,7 +130,7 @@ fn values_are_out_of_reach_outside_of_by_value() {
 }
 
 #[test]
-fn where_only_metadata_is_at_hand_a_question_for_values_keeps_all_versions() {
+fn a_request_for_values_keeps_all_versions_if_only_metadata_is_given() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("cart-merge", CART).expect("a resolver");
     assert_eq!(sandbox.settle(hash, &conflicts(3)), Ok(vec![Verdict::KeepAll; 3]));
@@ -141,7 +141,7 @@ fn where_only_metadata_is_at_hand_a_question_for_values_keeps_all_versions() {
 }
 
 #[test]
-fn the_cart_is_merged_for_readers_and_keeps_the_laws() {
+fn cart_merge_merges_at_read_and_obeys_the_laws() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("cart-merge", CART).expect("a resolver");
     assert_eq!(sandbox.resolver_moment(hash), Some(Moment::AtRead));
@@ -152,7 +152,7 @@ fn the_cart_is_merged_for_readers_and_keeps_the_laws() {
     passed.unwrap_or_else(|broken| panic!("{broken}"));
 }
 
-/// What readers get in the place of siblings with these values.
+/// Merges siblings with these values, as a node does for a read.
 fn merge(sandbox: &Sandbox, hash: ResolverHash, all: &[&str]) -> Result<Merged, ResolveError> {
     merge_of(sandbox, hash, "key", all)
 }
@@ -169,7 +169,7 @@ fn merge_of(sandbox: &Sandbox, hash: ResolverHash, key: &str, all: &[&str]) -> R
 }
 
 #[test]
-fn readers_get_what_the_built_in_cart_makes_of_siblings() {
+fn the_built_in_cart_merge_merges_siblings_for_readers() {
     let (_home, sandbox) = sandbox();
     let all = Sandbox::builtin_code();
     let (_, hash, role) = all.iter().find(|(name, ..)| *name == "cart-merge").expect("it is part of every node");
@@ -180,7 +180,7 @@ fn readers_get_what_the_built_in_cart_makes_of_siblings() {
 }
 
 #[test]
-fn a_resolver_that_fails_readers_is_suspended_and_large_siblings_are_no_failure_of_it() {
+fn failed_merges_suspend_a_resolver_but_oversized_siblings_do_not() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("traps.wasm", &value_resolver("(unreachable)")).expect("a resolver");
     let large = "x".repeat(3 << 20);
@@ -190,23 +190,23 @@ fn a_resolver_that_fails_readers_is_suspended_and_large_siblings_are_no_failure_
     }
     assert!(sandbox.suspended().is_empty());
     for key in ["a", "a", "a", "b", "c", "d", "e"] {
-        assert!(sandbox.suspended().is_empty(), "one key stops no resolver");
+        assert!(sandbox.suspended().is_empty(), "suspension needs failures on five keys");
         assert!(matches!(merge_of(&sandbox, hash, key, &["one", "two"]), Err(ResolveError::Failed(_))));
     }
     assert_eq!(sandbox.suspended().len(), 1);
 }
 
 #[test]
-fn a_check_does_not_blame_a_resolver_for_siblings_that_no_node_would_give_it() {
+fn the_law_check_skips_siblings_that_exceed_the_merge_limit() {
     let (_home, sandbox) = sandbox();
     let Ok(Plugin::Resolver(cart)) = sandbox.inspect("cart", CART) else { panic!("a resolver") };
     let more_than_its_memory = [vec![b'x'; 17 << 20]];
     let options = Options { cases: 5, ..Options::default() };
-    let passed = check::same_answers([&cart, &cart], &more_than_its_memory, &options).expect("it is not asked");
+    let passed = check::same_answers([&cart, &cart], &more_than_its_memory, &options).expect("no call fails");
     assert!(passed.writes > u64::from(passed.cases), "there was a conflict");
 }
 
-/// Checks a resolver by metadata that is written by hand.
+/// Runs the law check on a resolver whose `by-metadata` is `body`, and returns the law that the resolver breaks.
 fn broken_law(body: &str) -> Law {
     let (_home, sandbox) = sandbox();
     let component = modules::resolver(RESOLVER, "0.1.1", body);
@@ -218,7 +218,7 @@ fn broken_law(body: &str) -> Law {
 }
 
 #[test]
-fn law_breakers_are_caught_through_the_wall() {
+fn the_law_check_detects_violations_by_sandboxed_resolvers() {
     let counts = format!(
         "(i32.store (i32.const 32768) (i32.rem_u (global.get $calls) (i32.const 2)))
          (global.set $calls (i32.add (global.get $calls) (i32.const 1))) {ANSWERS}"

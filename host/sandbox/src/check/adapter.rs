@@ -1,4 +1,4 @@
-//! Adapters that see values under the laws, with values of all sizes and with what a disk may make of them.
+//! Property tests and benchmarks for value adapters, with values of all sizes and simulated disk corruption.
 
 use super::{Broken, Figure, Figures, Law, Options, Passed, median};
 use crate::value_adapter::ValueAdapter;
@@ -6,21 +6,23 @@ use mks_laws::Random;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use std::time::Duration;
 
-/// Longest value of a call, bytes, by the contract. One of so many cases has one.
+/// The largest value that the contract allows, in bytes. One in `LONG_EACH` cases includes a value of this size.
 const LONG_BYTES: usize = 1 << 20;
 const LONG_EACH: u64 = 64;
-/// The others are at most 2 to the power of this long.
+/// The base-2 logarithm of the maximum size of an ordinary test value.
 const SIZE_BITS_MAX: u64 = 16;
-/// A secret that is shorter may stand somewhere by chance, bytes.
+/// Shorter secrets are not searched for in the output, because they could appear there by chance.
 const SECRET_BYTES_MIN: usize = 8;
-/// Values that are measured in one call, and bytes of each.
+/// The number of values in a benchmark batch, and the size of each value.
 const BATCH: usize = 64;
 const BATCH_VALUE_BYTES: usize = 1_024;
 
-/// Looks for a value that an adapter does not give back, and for a wrong one that it takes for whole.
+/// Searches for a value that does not survive a round trip through an adapter, and for corruption that the adapter
+/// misses.
 ///
-/// Half of the values are of `samples`, if there are any. `secrets` are those that it was opened with. Without one it
-/// need not see damage, for records carry sums of their own; with one it must let nobody write who does not have it.
+/// If `samples` is not empty, half of the values come from it. `secrets` are the secrets that the adapter was opened
+/// with. An adapter without secrets need not detect corruption, because records have their own checksums. An adapter
+/// with a secret must detect every change made without the secret.
 ///
 /// # Errors
 /// The first counterexample that was found.
@@ -46,7 +48,7 @@ pub fn adapter(
     Ok(passed)
 }
 
-/// Packs values as a commit does, and unpacks them as a page of a scan, where one may be damaged.
+/// Packs values as a commit does, and unpacks them as a scan does. At most one value is corrupted in between.
 fn try_values(
     adapter: &dyn Adapt,
     secrets: &[(String, Vec<u8>)],
@@ -64,11 +66,11 @@ fn try_values(
     }
     let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
     let kept: Vec<&[u8]> = packed.iter().collect();
-    // Beyond the last one: none is damaged.
+    // The index of the value to corrupt. An index beyond the last value means no corruption.
     let hurt = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, hurt, random);
     let mut page = Rows::default();
-    // Other neighbours than in the commit.
+    // Reverse the order, so that each value has different neighbours than in the commit.
     let order = || (0..kept.len()).rev();
     order().for_each(|i| page.push(&[names[i]], if i == hurt { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;
@@ -88,7 +90,7 @@ fn try_values(
     Ok(())
 }
 
-/// Values around the sizes at which code changes its ways.
+/// Generates values with sizes at and below powers of two, where implementations tend to switch code paths.
 fn values(random: &mut Random, samples: &[Vec<u8>]) -> Rows {
     let mut rows = Rows::default();
     for i in 0..2 + random.below(4) {
@@ -101,7 +103,7 @@ fn values(random: &mut Random, samples: &[Vec<u8>]) -> Rows {
     rows
 }
 
-/// Noise, one byte again and again, or text.
+/// Generates random bytes, one repeated byte, or text.
 fn value(random: &mut Random, bytes: usize) -> Vec<u8> {
     match random.below(3) {
         0 => (0..bytes.div_ceil(8)).flat_map(|_| random.bits().to_le_bytes()).take(bytes).collect(),
@@ -110,7 +112,7 @@ fn value(random: &mut Random, bytes: usize) -> Vec<u8> {
     }
 }
 
-/// What a disk, or whoever has it in his hands, may leave of a row: another one's bytes, fewer, or a bit that turned.
+/// Corrupts a row as a faulty disk or an attacker might: substitutes another row, flips a bit, or truncates the row.
 fn damaged(kept: &[&[u8]], at: usize, random: &mut Random) -> Vec<u8> {
     let Some(row) = kept.get(at) else { return Vec::new() };
     let mut bytes = row.to_vec();
@@ -125,10 +127,10 @@ fn damaged(kept: &[&[u8]], at: usize, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Measures an adapter for about `each` per call, with these values if there are any.
+/// Benchmarks an adapter for about `each` per kind of call. Uses `samples` as values if it is not empty.
 ///
 /// # Errors
-/// When it fails.
+/// Fails if a plugin call fails.
 pub fn measure_adapter(adapter: &ValueAdapter, samples: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
     let text = |error: AdaptError| error.to_string();
     let mut random = Random::new(1);

@@ -1,4 +1,4 @@
-//! Storage engines under the laws, on a disk in memory whose power can be cut.
+//! Property tests and benchmarks for storage engines, on an in-memory disk that simulates power cuts.
 
 use super::{Broken, Figure, Figures, Options, Passed, median};
 use crate::storage_engine::{Running, StorageEngine};
@@ -8,13 +8,13 @@ use mks_logic::port::{Change, FileError, Files, FreeSpace, GuestEngine as _, Sto
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Behind all keys of a history.
+/// An upper bound for all keys in a test history.
 const END: &[u8] = &[0xff; 16];
-/// Entries of a batch that is measured, and bytes of their values.
+/// The number of entries in a benchmark batch, and the size of each value.
 const BATCH: usize = 100;
 const VALUE_BYTES: usize = 100;
 
-/// Looks for a history in which a storage engine breaks a law.
+/// Searches for a history in which a storage engine breaks a law.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -22,10 +22,10 @@ pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<B
     check_engine(&|disk| open(engine, disk).map(Tested).map_err(|error| error.to_string()), options)
 }
 
-/// Measures a storage engine for about `each` per call, on a disk that takes no time.
+/// Benchmarks a storage engine for about `each` per kind of call, on an in-memory disk.
 ///
 /// # Errors
-/// When it fails.
+/// Fails if a plugin call fails.
 pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<Figures, String> {
     let text = |error: StoreError| error.to_string();
     let mut running = open(engine, &Disk::default()).map_err(text)?;
@@ -103,7 +103,7 @@ impl mks_laws::Engine for Tested {
     }
 }
 
-/// The laws' disk, as a store serves one.
+/// Adapts the simulated disk of the law checks to the `Files` interface.
 struct OnDisk(Disk);
 
 fn told(error: DiskError) -> FileError {

@@ -1,8 +1,8 @@
-//! How much a component is when it is written out.
+//! Estimates the expanded size of a component, to reject expansion bombs (as in the "billion laughs" attack).
 //!
-//! The compiler goes through a nested component once more for each of its instances, and writes types and instances out
-//! wherever they are used. So a few hundred bytes can stand for more than a machine holds. Here the same is done first,
-//! but only counted, and given up where it gets too much.
+//! The compiler processes a nested component again for each of its instances, and inlines types and instances at each
+//! use. So a few hundred bytes can expand to more than a machine's memory. This module performs the same traversal
+//! first, but only counts, and stops when a limit is exceeded.
 
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use std::collections::BTreeMap;
@@ -13,25 +13,26 @@ use wasmparser::{
     InstanceTypeDeclaration, Parser, Payload, TypeBounds,
 };
 
-/// Parts of a component that is written out. Each takes the compiler about a microsecond and 500 bytes. Plugins in Rust
-/// have up to 3,000, those in JavaScript 20,000.
+/// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
+/// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// What an instance of a nested component counts as, so that there are about 1,000 at most.
+/// The cost of one instance of a nested component, in parts. This limits such instances to about 1,000.
 const INSTANCE_PARTS: u64 = 200;
-/// Modules and components within one, at any depth. For each of them the compiler keeps a list of all before it.
+/// The maximum number of nested modules and components, at any depth. For each of them, the compiler keeps a list of
+/// all its predecessors.
 const NESTED_MAX: usize = 1_000;
-/// Components, types and instances within one another. Readers go down their stack for each.
+/// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
 const DEPTH_MAX: usize = 100;
 
 const MISSING: &str = "it refers to something that does not exist";
 
-/// Refuses a component that is small only for as long as nobody writes it out.
+/// Rejects a component that would be too large or too deeply nested after expansion.
 pub(super) fn check(component: &[u8]) -> Result<()> {
     let mut nested = 0;
     for payload in Parser::new(0).parse_all(component) {
         match payload? {
             Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested += 1,
-            // Before anything reads the types themselves.
+            // Check the depth on the raw bytes, before the recursive parser reads the types.
             Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
             _ => {}
         }
@@ -41,7 +42,8 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// A type within a type begins with these two bytes. Others look the same now and then, so there may be fewer.
+/// Returns an upper bound on the nesting depth of a type section, by counting the byte pairs that start a nested type.
+/// Other data may contain the same pairs.
 fn declared_depth(types: Option<&[u8]>) -> usize {
     types.unwrap_or_default().windows(2).filter(|pair| matches!(pair, [0x01, 0x41 | 0x42])).count()
 }
@@ -66,16 +68,16 @@ fn check_parts(parts: u64) -> Result<()> {
 /// A type, a function or an instance.
 #[derive(Clone)]
 struct Item<'a> {
-    /// When it is written out.
+    /// The size of the item after expansion.
     parts: u64,
-    /// How many of them are within one another.
+    /// The nesting depth of the item.
     depth: usize,
-    /// Of an instance, or of the type of one.
+    /// The exports, if the item is an instance or an instance type.
     exports: Rc<BTreeMap<&'a str, Item<'a>>>,
 }
 
 impl<'a> Item<'a> {
-    /// What is made of these; `None` is one part and nothing within it.
+    /// Creates an item that consists of `members`. `None` is a leaf that counts as one part.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -91,20 +93,20 @@ impl<'a> Item<'a> {
     }
 }
 
-/// What a component, or the type of an instance, has defined so far.
+/// The items that a component or an instance type has defined so far.
 #[derive(Default)]
 struct Scope<'a> {
     types: Vec<Item<'a>>,
     functions: Vec<Item<'a>>,
     instances: Vec<Item<'a>>,
     components: Vec<&'a [u8]>,
-    /// How much each core module imports: that is looked up for each of its instances.
+    /// The number of imports of each core module. The compiler resolves these imports for each instance of the module.
     modules: Vec<u64>,
     exports: BTreeMap<&'a str, Item<'a>>,
 }
 
-/// Goes through a component as the compiler does. Components are instantiated only where they are defined, so the
-/// scopes around one are those of its text.
+/// Traverses a component as the compiler does, and counts parts. A component may be instantiated only where it is
+/// defined, so the enclosing scopes are always its lexical scopes.
 #[derive(Default)]
 struct Extent<'a> {
     scope: Scope<'a>,
@@ -113,9 +115,9 @@ struct Extent<'a> {
 }
 
 impl<'a> Extent<'a> {
-    /// Makes an instance. `given` is what the component imports; whoever instantiates the outermost one gives nothing.
+    /// Simulates the instantiation of a component. `given` holds its imports, and is empty for the outermost component.
     ///
-    /// It calls itself for nested ones, [`DEPTH_MAX`] deep at most.
+    /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
     fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
         self.open()?;
         let (mut parser, mut rest) = (Parser::new(0), bytes);
@@ -127,7 +129,7 @@ impl<'a> Extent<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // It is looked through once more for each instance of this component.
+                    // The compiler scans the module again for each instance of this component.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -194,7 +196,7 @@ impl<'a> Extent<'a> {
         Ok(())
     }
 
-    /// What the scope has exported.
+    /// Leaves the current scope, and returns an instance with the scope's exports.
     fn close(&mut self) -> Result<Item<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
         Item::instance(std::mem::replace(&mut self.scope, outer).exports)
@@ -232,11 +234,12 @@ impl<'a> Extent<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // Whoever looks at imports says better why not. Until then nobody makes an instance of it.
+            // The import audit rejects module imports later, with a better message. The maximum cost here only prevents
+            // instantiating the module.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // What is given may be more than what is asked for.
+        // The supplied argument may be larger than the declared type of the import.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -345,7 +348,7 @@ impl<'a> Extent<'a> {
         }
     }
 
-    /// What an import or export is by its type.
+    /// Returns the item that the declared type of an import or export describes.
     fn declared(&mut self, ty: &ComponentTypeRef) -> Result<Item<'a>> {
         match ty {
             ComponentTypeRef::Func(index)
@@ -367,12 +370,13 @@ impl<'a> Extent<'a> {
     }
 }
 
-/// What is handed on could be instantiated where nobody sees what that takes. No tool makes plugins of this kind.
+/// The error for a module, component or value that is passed to another scope. This check could not track the cost of
+/// instantiating it there. No toolchain produces such plugins.
 fn handed_on(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }
 
-/// The types that one is made of, and `None` for each name without a type.
+/// Returns the member types of `ty`, with `None` for each member that has a name but no type.
 fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
     use ComponentDefinedType as Ty;
     match ty {
@@ -388,7 +392,7 @@ fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
     }
 }
 
-/// Takes so many bytes off the front.
+/// Splits `length` bytes off the front of `rest`.
 fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
     let (front, after) = rest.split_at_checked(length).context("it ends too early")?;
     *rest = after;
@@ -423,11 +427,11 @@ mod tests {
     }
 
     fn assert_refused(text: &str, why: &str) {
-        let refused = checked(text).expect_err("it is too much");
+        let refused = checked(text).expect_err("the component exceeds a limit");
         assert!(refused.contains(why), "`{refused}` does not say `{why}`");
     }
 
-    /// Components within one another, each of which makes so many instances of the one within it.
+    /// Builds `levels` nested components, each of which instantiates its inner component `instances` times.
     fn nested(levels: usize, instances: usize) -> String {
         let around = |inner: String, level: usize| {
             let instances = format!("(instance (instantiate $c{level}))").repeat(instances);
@@ -436,14 +440,14 @@ mod tests {
         (0..levels).fold("(component $c0)".to_owned(), around)
     }
 
-    /// A component with so many things, each made of the one before it.
+    /// Builds a component with `length` definitions, each of which refers to the previous definition.
     fn chain(length: usize, first: &str, next: impl Fn(usize, usize) -> String) -> String {
         let rest: String = (1..length).map(|i| next(i, i - 1)).collect();
         format!("(component {first} {rest})")
     }
 
     #[test]
-    fn instances_multiply_through_the_nesting() {
+    fn instance_counts_multiply_across_nesting_levels() {
         for (levels, instances) in [(1, 900), (2, 30), (20, 1)] {
             assert_eq!(checked(&nested(levels, instances)), Ok(()), "{levels}, {instances}");
         }
@@ -453,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_the_one_before_it_twice_is_written_out_twice() {
+    fn an_item_that_is_referenced_twice_is_counted_twice() {
         let types = |length| chain(length, "(type $t0 u8)", |i, one| format!("(type $t{i} (tuple $t{one} $t{one}))"));
         let instances = |length| {
             let next =
@@ -469,13 +473,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_deep_is_refused_before_anybody_goes_down() {
+    fn deep_nesting_is_rejected_before_the_parser_recurses() {
         let instances = |i, one| format!(r#"(instance $i{i} (export "a" (instance $i{one})))"#);
         assert_refused(&chain(150, "(instance $i0)", instances), "make it flatter");
-        // No text is read as deep as the others. The type of an instance that has the type of an instance, and so on:
+        // The text parser can't nest this deeply, so the next cases are binary. First, nested instance types:
         let types = [&[1_u8][..], &[0x42, 1, 1].repeat(5_000), &[0x42, 0]].concat();
         let types = [HEADER, &section(7, &types)].concat();
-        // A component with an instance of a component, and so on:
+        // Nested components, each of which instantiates its inner component:
         let around = |inner: Vec<u8>, _| [HEADER, &section(4, &inner), &section(5, &[1, 0, 0, 0])].concat();
         let components = (0..150).fold(HEADER.to_vec(), around);
         for component in [types, components] {
@@ -485,14 +489,14 @@ mod tests {
     }
 
     #[test]
-    fn there_are_only_so_many_modules_and_components() {
+    fn the_number_of_nested_modules_and_components_is_limited() {
         assert_eq!(checked(&format!("(component {})", "(core module)".repeat(1_000))), Ok(()));
         assert_refused(&format!("(component {})", "(core module)(component)".repeat(501)), "link them");
     }
 
     #[test]
-    fn a_component_whose_parts_stand_in_for_the_system_is_fine() {
-        // So are plugins in JavaScript made.
+    fn a_component_that_stubs_out_system_imports_is_accepted() {
+        // JavaScript plugins have this structure.
         let text = r#"(component
             (component $system
                 (core module $m (func (export "f")))
@@ -514,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn components_are_instantiated_only_where_they_are_defined() {
+    fn components_can_be_instantiated_only_where_they_are_defined() {
         let text = "(component $all (component $c) (component $d (alias outer $all $c (component $e)))
             (instance (instantiate $d)))";
         assert_refused(text, "passes a component on");

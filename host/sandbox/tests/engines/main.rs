@@ -1,4 +1,4 @@
-//! The promises of a store, kept by the engine `bitcask` in the sandbox. The tests are those of `host/store`.
+//! Runs the test suite of `host/store` against the storage engine plugin `bitcask`.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 #[path = "../../../store/tests/store/conformance.rs"]
@@ -34,11 +34,11 @@ use std::time::{Duration, Instant};
 
 const NAME: &str = "bitcask";
 
-/// One for all tests. Its cache is shared by the processes that they start.
+/// The storage engine plugin, shared by all tests. Child processes of the tests share its native code cache.
 static CODE: LazyLock<Components> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("engines");
     let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).unwrap();
-    // A test's data pass through many segments.
+    // Use small segments, so that each test's data spans many segments.
     let options = vec![("segment".to_owned(), "64 KiB".to_owned())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };
     let opened = sandbox.adapter(&AdapterSource::Builtin(NAME), &config).unwrap();
@@ -69,9 +69,9 @@ fn small(engine: Engine, directory: &Path) -> Options {
     }
 }
 
-/// More than half of the room on it is alive, so what may usually be dead before it is given back has none.
+/// Live data fills more than half of the disk, so the disk fills up before the usual compaction threshold is reached.
 #[test]
-fn a_disk_full_of_what_was_written_over_takes_writes_again() {
+fn a_disk_full_of_overwritten_data_accepts_writes_again() {
     const KEYS: u64 = 35;
     let Some(disk) = full::SmallDisk::mount() else { return };
     let options = Options { reserve_bytes: 32 << 20, ..small(engine(NAME).unwrap(), &disk.path.join("store")) };
