@@ -1,9 +1,11 @@
-//! What clients of a causal keyspace did and saw, and what must be true of it.
+//! Records a history of client operations on a causal keyspace, and checks that no sibling is lost or resurrected.
 //!
-//! A written value stays until a write that has seen it takes its place, and then that one stays in turn: so whatever
-//! is not shown must be *accounted for*, by a chain of writes each of which has seen the one before, up to one that is
-//! shown or to a delete. The rules are of the outside, like those of [`crate::history`]: unique values, times, and what
-//! a writer had been shown. They know nothing of dots.
+//! A value stays until a write that has seen it supersedes it. So every value that a read does not return must be
+//! *accounted for*. That needs a chain of writes, each of which has seen the previous one, ending in a returned value
+//! or a delete.
+//!
+//! Like [`crate::history`], the checker uses only what clients observe: unique values, times, and the values that a
+//! writer had read. It knows nothing about dots.
 
 use crate::client::texts;
 use crate::cluster::Cluster;
@@ -16,64 +18,55 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// A request must be answered by then, one way or the other.
 const DEADLINE_MS: u64 = 1_000;
-/// Bound of one worker's requests.
+/// Limit on the requests of one worker.
 const OPERATIONS_MAX: usize = 100_000;
-/// A client that was shown so many siblings writes with their context: a key may have 64 of them.
+/// A worker that has seen this number of siblings stops writing without a context, because a key may have only 64.
 const SIBLINGS_ENOUGH: usize = 8;
 
-/// One write: when it was under way, what it wrote (`None`: a delete), and the values that its context had been shown.
-/// Where it was not acknowledged, nobody knows whether it happened, or will.
+/// A put or a delete, as its client observed it.
 #[derive(Clone, Debug)]
 pub struct CausalWrite {
-    /// When it began.
     pub begun: Instant,
-    /// When it was answered.
     pub ended: Instant,
-    /// What it wrote; no two writes write the same.
+    /// The value, which is unique among all writes; `None` for a delete.
     pub value: Option<String>,
-    /// What its writer had seen, and takes the place of.
+    /// The values that the write's context covers, and that the write therefore supersedes.
     pub seen: BTreeSet<String>,
-    /// Whether it was answered OK.
+    /// If false, the write may have taken effect or may do so later.
     pub acknowledged: bool,
 }
 
-/// One answered read.
+/// A successful read.
 #[derive(Clone, Debug)]
 pub struct CausalRead {
-    /// When it began.
     pub begun: Instant,
-    /// When it was answered.
     pub ended: Instant,
-    /// All siblings, in the order of the answer.
+    /// All siblings, in the order of the response.
     pub shown: Vec<String>,
 }
 
-/// All that happened to one key.
+/// All operations on one key, in no particular order.
 #[derive(Clone, Debug, Default)]
 pub struct CausalStory {
-    /// In no order.
     pub writes: Vec<CausalWrite>,
-    /// In no order.
     pub reads: Vec<CausalRead>,
 }
 
-/// What clients did, key by key.
+/// All operations of a workload on a causal keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct CausalHistory {
-    /// By key.
     pub stories: BTreeMap<String, CausalStory>,
-    /// Failed requests: when they began, through which of the clients, and why.
+    /// The start time, the index of the client, and the error of every failed request.
     pub failures: Vec<(Instant, usize, String)>,
 }
 
-/// The siblings that one owner holds, by key; a key without any is left out.
+/// The siblings that one owner stores, by key. Absent keys have no entry.
 pub type Siblings = BTreeMap<String, BTreeSet<String>>;
 
 impl CausalStory {
-    /// The values that are shown, or whose place was taken by what is shown or by a delete, among writes that began
-    /// before `by`.
+    /// Returns `shown`, and all values that a shown value or a delete supersedes, directly or through other writes.
+    /// Only writes that began before `by` count.
     fn accounted<'a>(&'a self, shown: &BTreeSet<&'a str>, by: Option<Instant>) -> BTreeSet<&'a str> {
         let began = |write: &&CausalWrite| by.is_none_or(|by| write.begun < by);
         let mut accounted = shown.clone();
@@ -95,34 +88,34 @@ impl CausalStory {
         accounted
     }
 
-    /// Whether exactly `shown` may be there. All of `certain` happened before; what began `by` then may have happened
-    /// too.
+    /// Checks that the key may hold exactly the siblings `shown`. All writes in `certain` have taken effect. Other
+    /// writes may have taken effect if they began before `by`.
     fn allows(&self, shown: &[String], certain: &[&CausalWrite], by: Option<Instant>) -> Result<(), String> {
         let distinct: BTreeSet<&str> = shown.iter().map(String::as_str).collect();
         if distinct.len() < shown.len() {
-            return Err("a value is there twice".to_owned());
+            return Err("a value appears twice".to_owned());
         }
         for value in &distinct {
             match self.writes.iter().find(|write| write.value.as_deref() == Some(value)) {
                 None => return Err(format!("{value:?} was never written")),
                 Some(write) if by.is_some_and(|by| write.begun > by) => {
-                    return Err(format!("{write:?} is there before it was asked for"));
+                    return Err(format!("{write:?} is visible before it began"));
                 }
                 Some(_) => {}
             }
             if let Some(write) = certain.iter().find(|write| write.seen.contains(*value)) {
-                return Err(format!("{value:?} is back: {write:?} took its place"));
+                return Err(format!("{value:?} is back after {write:?} superseded it"));
             }
         }
         let accounted = self.accounted(&distinct, by);
         let is_lost = |write: &&&CausalWrite| write.value.as_ref().is_some_and(|v| !accounted.contains(v.as_str()));
         match certain.iter().find(is_lost) {
-            Some(write) => Err(format!("{write:?} is gone, and nothing that saw it is there")),
+            Some(write) => Err(format!("{write:?} is missing, but was not superseded")),
             None => Ok(()),
         }
     }
 
-    /// A quorum read shows what was acknowledged before it began, or what took its place.
+    /// Checks that each quorum read returns all writes that were acknowledged before it began, or what superseded them.
     fn check(&self) -> Result<(), String> {
         for read in &self.reads {
             let over = |write: &&CausalWrite| write.acknowledged && write.ended < read.begun;
@@ -132,10 +125,10 @@ impl CausalStory {
         Ok(())
     }
 
-    /// In the end whatever was acknowledged, or shown to anybody, has happened.
+    /// Checks the final siblings. Every write that was acknowledged, or that any client saw, must have taken effect.
     fn check_end(&self, shown: &BTreeSet<String>) -> Result<(), String> {
         let read = self.reads.iter().flat_map(|read| &read.shown);
-        // Also what was shown to a writer, in whatever way.
+        // Includes the values in the context of any write.
         let known: BTreeSet<&String> =
             read.chain(self.writes.iter().flat_map(|write| &write.seen)).chain(shown).collect();
         let happened = |write: &&CausalWrite| {
@@ -148,19 +141,18 @@ impl CausalStory {
 }
 
 impl CausalHistory {
-    /// Checks every read made with R + W > N.
+    /// Checks every read. The reads must have used R + W > N.
     ///
     /// # Errors
-    /// The first thing that must not be.
+    /// The first violation.
     pub fn check(&self) -> Result<(), String> {
         self.stories.iter().try_for_each(|(name, story)| story.check().map_err(|why| format!("{name}: {why}")))
     }
 
-    /// Checks what every owner holds at the end: the same, every write or what took its place, and nothing whose place
-    /// was taken.
+    /// Checks the final state: all owners agree, every write is present or superseded, and no superseded value is back.
     ///
     /// # Errors
-    /// The first thing that must not be.
+    /// The first violation.
     pub fn check_end(&self, owners: &[Siblings]) -> Result<(), String> {
         let nothing = BTreeSet::new();
         for (name, story) in &self.stories {
@@ -173,7 +165,7 @@ impl CausalHistory {
         Ok(())
     }
 
-    /// Acknowledged writes that began in a span of time.
+    /// The number of acknowledged writes that began between `from` and `to`.
     #[must_use]
     pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
         let writes = self.stories.values().flat_map(|story| &story.writes);
@@ -189,10 +181,11 @@ impl CausalHistory {
         self.failures.extend(other.failures);
     }
 
-    /// Waits until the nodes behind `clients`, which own every key, hold the same, and checks that and all before it.
+    /// Checks the history, waits until the nodes behind `clients` converge, and checks their final state. Each of these
+    /// nodes must own every key.
     ///
     /// # Panics
-    /// When they never do, or hold what must not be.
+    /// If the nodes don't converge, or a check fails.
     pub async fn assert_settled(&self, cluster: &Cluster, clients: &[Client], keyspace: &str) {
         self.check().unwrap_or_else(|why| panic!("{why}"));
         let all = async || {
@@ -212,7 +205,7 @@ impl CausalHistory {
     }
 }
 
-/// What a node's own disk holds of these keys.
+/// Reads the siblings of these keys from the node's own store, with R = 1.
 async fn siblings(
     client: &Client,
     keyspace: &str,
@@ -230,8 +223,8 @@ async fn siblings(
     Ok(held)
 }
 
-/// Clients that read, write and delete the same few keys of a causal keyspace at the same time: with the context of
-/// what they saw last, which may be long ago, or sometimes without any.
+/// Workers that concurrently read, write and delete the same few keys of a causal keyspace. A write uses the worker's
+/// last context of the key, which may be stale, or sometimes no context.
 #[derive(Debug)]
 pub struct Carts {
     stop: Arc<AtomicBool>,
@@ -239,7 +232,7 @@ pub struct Carts {
 }
 
 impl Carts {
-    /// Starts `workers` for each client, on `keys` keys. Needs a runtime with more than one thread.
+    /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], keyspace: &str, workers: usize, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -261,21 +254,21 @@ impl Carts {
         Self { stop, workers }
     }
 
-    /// Lets requests under way end, and sums up.
+    /// Waits for the requests in flight, and merges the histories of all workers.
     ///
     /// # Panics
-    /// When a worker did.
+    /// If a worker panicked.
     pub async fn stop(self) -> CausalHistory {
         self.stop.store(true, Ordering::Relaxed);
         let mut history = CausalHistory::default();
         for worker in self.workers {
-            history.merge(worker.await.expect("a worker only remembers"));
+            history.merge(worker.await.expect("a worker does not panic"));
         }
         history
     }
 }
 
-/// What a worker knows of a key: the values that it was shown, and the context that stands for them.
+/// The values of a key that a worker has seen, and the context that covers them.
 #[derive(Clone, Debug, Default)]
 struct Known {
     seen: BTreeSet<String>,
@@ -306,7 +299,7 @@ impl Worker {
             let known = self.known.get(&name).cloned().unwrap_or_default();
             let begun = Instant::now();
             let done = match dice % 20 {
-                // Who has not looked yet has nothing to delete.
+                // A delete needs a context, so a worker deletes only keys that it has read or written.
                 0..9 => self.read(name, begun).await,
                 9..12 if !known.context.is_empty() => self.write(name, known, false, begun).await,
                 12..14 if known.seen.len() < SIBLINGS_ENOUGH => self.write(name, Known::default(), true, begun).await,
@@ -314,7 +307,7 @@ impl Worker {
             };
             if let Err(failure) = done {
                 self.history.failures.push((begun, self.at, format!("{failure:?}")));
-                // A client that fails at once would otherwise spin.
+                // Keeps the loop from spinning when requests fail immediately.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -332,7 +325,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Puts a new value, or deletes, in the place of what is `known`.
+    /// Puts a new value, or deletes the key, with the context in `known`.
     async fn write(&mut self, name: String, known: Known, puts: bool, begun: Instant) -> Result<(), Error> {
         let value = puts.then(|| format!("{}-{}", self.number, self.count.fetch_add(1, Ordering::Relaxed)));
         let Known { mut seen, context } = known;
@@ -356,7 +349,7 @@ impl Worker {
 mod tests {
     use super::*;
 
-    /// Moments a second apart.
+    /// The instant `second` seconds after a fixed origin.
     fn at(second: u64) -> Instant {
         static ZERO: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
         *ZERO + Duration::from_secs(second)
@@ -403,49 +396,49 @@ mod tests {
     }
 
     #[test]
-    fn siblings_stay_until_somebody_who_saw_them_takes_their_place() {
+    fn siblings_stay_until_a_write_that_saw_them_supersedes_them() {
         let writes = [put(0, "a", &[]), put(0, "b", &[]), put(4, "c", &["a"]), delete(8, &["b"])];
         assert!(reads(&writes, 2, 3, &["a", "b"]) && reads(&writes, 6, 7, &["c", "b"]) && ends(&writes, &["c"]));
-        assert!(reads(&writes, 4, 5, &["a", "b"]) && reads(&writes, 4, 5, &["b", "c"]), "while the third is under way");
-        assert!(reads(&writes, 0, 1, &[]) && reads(&writes, 0, 1, &["b"]), "while the first two are under way");
+        assert!(reads(&writes, 4, 5, &["a", "b"]) && reads(&writes, 4, 5, &["b", "c"]), "during the third put");
+        assert!(reads(&writes, 0, 1, &[]) && reads(&writes, 0, 1, &["b"]), "during the first two puts");
     }
 
     #[test]
-    fn a_lost_write_is_seen() {
+    fn a_lost_write_is_detected() {
         let writes = [put(0, "a", &[]), put(0, "b", &[]), put(4, "c", &["a"])];
         assert!(!ends(&writes, &["c"]) && !ends(&writes, &["b"]) && !ends(&writes, &[]));
         assert!(!reads(&writes, 2, 3, &["a"]) && !reads(&writes, 6, 7, &["b"]) && !reads(&writes, 6, 7, &[]));
     }
 
     #[test]
-    fn a_write_that_was_taken_the_place_of_by_one_that_is_nowhere_is_lost() {
+    fn an_unacknowledged_write_supersedes_a_value_only_if_it_took_effect() {
         let unheard = unheard(put(4, "c", &["a"]));
         let writes = [put(0, "a", &[]), unheard.clone(), put(8, "d", &["c"])];
-        assert!(ends(&writes[..2], &["a"]) && ends(&writes[..2], &["c"]), "nobody knows whether it happened");
+        assert!(ends(&writes[..2], &["a"]) && ends(&writes[..2], &["c"]), "the put may or may not have taken effect");
         assert!(!ends(&writes[..2], &[]) && !reads(&writes[..2], 6, 7, &[]));
-        assert!(ends(&writes, &["d"]), "it happened, as somebody saw it");
+        assert!(ends(&writes, &["d"]), "the put took effect, because a later writer saw it");
         assert!(!ends(&writes, &["a", "d"]));
         let seen = history(&writes[..2], &[read(6, 7, &["c"])]);
-        assert!(seen.check_end(&[holds(&["a"])]).is_err(), "it was shown, and is gone");
+        assert!(seen.check_end(&[holds(&["a"])]).is_err(), "a value was read and then lost");
     }
 
     #[test]
-    fn what_a_delete_had_seen_and_returns_is_seen() {
+    fn a_resurrected_sibling_is_detected() {
         let writes = [put(0, "a", &[]), put(0, "b", &[]), delete(4, &["a"])];
         assert!(ends(&writes, &["b"]) && !ends(&writes, &["a", "b"]));
         assert!(reads(&writes, 6, 7, &["b"]) && !reads(&writes, 6, 7, &["a", "b"]));
         let perhaps = [put(0, "a", &[]), unheard(delete(4, &["a"]))];
-        assert!(ends(&perhaps, &["a"]) && ends(&perhaps, &[]), "nobody knows whether it happened");
+        assert!(ends(&perhaps, &["a"]) && ends(&perhaps, &[]), "the delete may or may not have taken effect");
     }
 
     #[test]
-    fn what_nobody_wrote_the_future_and_doubles_are_seen() {
+    fn unwritten_future_and_duplicate_values_are_detected() {
         let writes = [put(4, "a", &[])];
         assert!(!ends(&writes, &["a", "x"]) && !reads(&writes, 1, 2, &["a"]) && !reads(&writes, 6, 7, &["a", "a"]));
     }
 
     #[test]
-    fn owners_that_differ_are_seen() {
+    fn diverged_owners_are_detected() {
         let history = history(&[put(0, "a", &[]), put(0, "b", &["a"])], &[]);
         assert!(history.check_end(&[holds(&["b"]), holds(&["b"])]).is_ok());
         assert!(history.check_end(&[holds(&["b"]), holds(&["a"])]).is_err());

@@ -1,4 +1,4 @@
-//! Short calls for tests, whose keys and values are text.
+//! Client shortcuts for tests whose keys and values are text.
 
 use mks_client::v1::{GetResponse, KeyspaceDefinition, Version, WriteResponse};
 use mks_client::{Client, Error, get_request, key, put_request};
@@ -33,7 +33,7 @@ impl TextClient for Client {
 /// The only value of a key; `None` is an absent key.
 ///
 /// # Panics
-/// When there are siblings, or the value is not text.
+/// If there are siblings, or the value is not text.
 #[must_use]
 pub fn text(found: GetResponse) -> Option<String> {
     text_and_timestamp(found).map(|(value, _)| value)
@@ -50,7 +50,7 @@ pub(crate) fn text_and_timestamp(found: GetResponse) -> Option<(String, u64)> {
 /// The values of siblings.
 ///
 /// # Panics
-/// When a value is not text.
+/// If a value is not text.
 #[must_use]
 pub fn texts(versions: Vec<Version>) -> Vec<String> {
     versions.into_iter().map(|version| String::from_utf8(version.value.to_vec()).expect("tests store text")).collect()

@@ -1,4 +1,4 @@
-//! A handful of nodes with one key, on a loopback network of their own.
+//! A test cluster: a few nodes that share a cluster key and have their own loopback network.
 
 use crate::hosts::Hosts;
 use crate::native_code;
@@ -11,19 +11,19 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Clusters that run at the same time. They wait much of the time, so two cores are enough for these.
+/// Limit on clusters that run at the same time. Clusters are mostly idle, so two cores are enough for this number.
 const CLUSTERS_AT_ONCE_MAX: u32 = 3;
-/// The second byte of the networks of [`Cluster::at`]; [`free_network`] gives out smaller ones.
+/// The second address byte of the networks of [`Cluster::at`]. [`free_network`] uses smaller values.
 const KNOWN_NETWORKS: u8 = 251;
 
-/// How a node of a test is set up, beyond what all of them share.
+/// The settings that can differ between the nodes of a test.
 #[derive(Clone, Debug)]
 pub struct NodeSetup {
-    /// Found the cluster instead of joining one.
+    /// Whether the node creates the cluster instead of joining it.
     pub bootstrap: bool,
-    /// Ids of the nodes whose peer addresses it is given.
+    /// Ids of the seed nodes, whose peer addresses go into `cluster.join`.
     pub seeds: Vec<u64>,
-    /// Nodes that must have joined before the ring is made; counts where `bootstrap` is set.
+    /// The number of nodes that must join before the ring is created. Applies only with `bootstrap`.
     pub expect: u32,
     /// Name or path of the storage adapter, or a list of them as TOML.
     pub adapter: String,
@@ -38,7 +38,7 @@ impl Default for NodeSetup {
 }
 
 impl NodeSetup {
-    /// The node that founds a cluster of `expect` members.
+    /// The bootstrap node of a cluster of `expect` members.
     #[must_use]
     pub fn founder(expect: u32) -> Self {
         Self { bootstrap: true, expect, ..Self::default() }
@@ -50,31 +50,31 @@ impl NodeSetup {
         Self { seeds: seeds.to_vec(), ..Self::default() }
     }
 
-    /// The same with another storage adapter.
+    /// Sets the storage adapter.
     #[must_use]
     pub fn with_adapter(mut self, adapter: &str) -> Self {
         adapter.clone_into(&mut self.adapter);
         self
     }
 
-    /// The same with more TOML.
+    /// Appends TOML to the config.
     #[must_use]
     pub fn with(mut self, toml: &str) -> Self {
-        writeln!(self.more, "{toml}").expect("a string grows");
+        writeln!(self.more, "{toml}").expect("writing to a String can't fail");
         self
     }
 }
 
-/// Nodes that share a key. Dropping it kills them, and shows their logs if the test failed.
+/// Nodes that share a cluster key. Dropping the cluster kills the nodes, and prints their logs if the test failed.
 #[derive(Debug)]
 pub struct Cluster {
-    // Fields drop in this order: processes end before their files go and before the next cluster's turn.
+    // Fields drop in this order: the processes end before their files are removed and before the permit is released.
     nodes: Vec<Node>,
     directory: TempDir,
     hosts: Option<Hosts>,
     /// The first three bytes of all addresses.
     network: [u8; 3],
-    /// Keeps other test runs out of a network that was asked for by its number.
+    /// A bound port that locks a fixed network ([`Cluster::at`]) against other test runs.
     _place: Option<TcpListener>,
     _turn: Turn,
 }
@@ -87,11 +87,11 @@ impl Cluster {
         Self::on(free_network(), None, turn)
     }
 
-    /// A cluster without nodes whose addresses are always the same: for data directories that remember them. Waits
-    /// while another test run uses them.
+    /// A cluster without nodes on the fixed network `place`, for data directories that store their addresses. Waits
+    /// while another test run uses that network.
     ///
     /// # Panics
-    /// When they are in use for longer than [`PATIENCE`].
+    /// If the network is in use for longer than [`WAIT_MAX`].
     #[must_use]
     pub fn at(place: u8) -> Self {
         let turn = Turn::wait();
@@ -108,18 +108,18 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of `count` nodes that serve, each on a host of its own: see [`Hosts`].
+    /// A cluster of `count` ready nodes, each in its own network namespace ([`Hosts`]).
     ///
     /// # Errors
-    /// Why there are no such hosts here.
+    /// If this machine can't create network namespaces.
     pub fn on_hosts(count: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Result<Self, String> {
         Ok(Self::empty_on_hosts(count)?.formed(count.into(), |_, first| setup(first)))
     }
 
-    /// A cluster without nodes, with hosts for the nodes 1 to `count`.
+    /// A cluster without nodes, with network namespaces for the nodes 1 to `count`.
     ///
     /// # Errors
-    /// Why there are no such hosts here.
+    /// If this machine can't create network namespaces.
     pub fn empty_on_hosts(count: u8) -> Result<Self, String> {
         let turn = Turn::wait();
         let hosts = Hosts::make(count)?;
@@ -136,16 +136,17 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of `count` nodes that serve: node 1 founded it, the others joined all at once.
+    /// A cluster of `count` ready nodes. Node 1 is the bootstrap node, and the others join concurrently.
     #[must_use]
     pub fn of(count: u32) -> Self {
         Self::with(&vec!["fjall"; count as usize])
     }
 
-    /// What an operator waits for before he stops the next node: this one is back in the eyes of another.
+    /// Waits until another node sees the restarted node `id` alive and linked, as an operator does in a rolling
+    /// restart.
     ///
     /// # Panics
-    /// When it is not within [`PATIENCE`].
+    /// If that takes longer than [`WAIT_MAX`].
     pub async fn wait_back(&self, id: u64) {
         self.eventually("the node is back", async |cluster| {
             let other = 1 + id % 3;
@@ -169,7 +170,7 @@ impl Cluster {
         Self::empty().formed(count, |id, setup| setup.with_adapter(adapters[id as usize - 1]))
     }
 
-    /// Starts the nodes 1 to `count`, and waits until they serve. `setup` may change the setup of each.
+    /// Starts the nodes 1 to `count`, and waits until they are ready. `setup` can change the settings of each node.
     fn formed(mut self, count: u32, setup: impl Fn(u64, NodeSetup) -> NodeSetup) -> Self {
         for id in 1..=u64::from(count) {
             let usual = if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) };
@@ -180,21 +181,22 @@ impl Cluster {
         self
     }
 
-    /// Adds a node; nothing is started.
+    /// Adds a node without starting it.
     pub fn add(&mut self, id: u64, setup: &NodeSetup) -> &mut Node {
         assert!(self.nodes.iter().all(|node| node.id() != id), "node {id} exists already");
         self.nodes.push(self.make(id, &format!("node-{id}"), setup));
-        self.nodes.last_mut().expect("it was just added")
+        self.nodes.last_mut().expect("the node was just added")
     }
 
-    /// A node that is not part of the list: it may have an id that is taken, and another directory.
+    /// Creates a node that this `Cluster` does not track. It has its own directory, and may reuse the id of another
+    /// node.
     #[must_use]
     pub fn stranger(&self, id: u64, directory: &str, setup: &NodeSetup) -> Node {
         self.make(id, directory, setup)
     }
 
     fn make(&self, id: u64, directory: &str, setup: &NodeSetup) -> Node {
-        // A node of the list lives at its id, a stranger at the far end of the network.
+        // The last address byte is the node id, plus 100 for an unlisted node.
         let listed = directory == format!("node-{id}");
         let host = u8::try_from(id).expect("tests have small node ids") + if listed { 0 } else { 100 };
         let mut node = Node::new(id, self.host(host), self.directory.path().join(directory));
@@ -210,7 +212,7 @@ impl Cluster {
         Ipv4Addr::new(a, b, c, host)
     }
 
-    /// Another setup for a node that exists; counts from its next start.
+    /// Rewrites the config of an existing node. The change applies from the node's next start.
     pub fn reconfigure(&mut self, id: u64, setup: &NodeSetup) {
         let text = self.config(self.node(id), setup);
         self.node_mut(id).configure(&text);
@@ -243,10 +245,10 @@ impl Cluster {
         )
     }
 
-    /// The cables between its nodes.
+    /// The network between the nodes, for cutting and healing links.
     ///
     /// # Panics
-    /// When they share this machine's loopback.
+    /// If the cluster runs on loopback.
     #[must_use]
     pub fn hosts(&self) -> &Hosts {
         self.hosts.as_ref().expect("the cluster was made with `on_hosts`")
@@ -267,23 +269,21 @@ impl Cluster {
     /// The node with this id.
     ///
     /// # Panics
-    /// When there is none.
+    /// If the cluster has no such node.
     #[must_use]
     pub fn node(&self, id: u64) -> &Node {
         self.nodes.iter().find(|node| node.id() == id).expect("the test added this node")
     }
 
-    /// See [`Cluster::node`].
     pub fn node_mut(&mut self, id: u64) -> &mut Node {
         self.nodes.iter_mut().find(|node| node.id() == id).expect("the test added this node")
     }
 
-    /// All nodes.
     pub fn nodes(&mut self) -> impl Iterator<Item = &mut Node> {
         self.nodes.iter_mut()
     }
 
-    /// Waits until all nodes serve.
+    /// Waits until all nodes are ready.
     pub fn wait_ready(&mut self) {
         self.nodes.iter_mut().for_each(Node::wait_ready);
     }
@@ -295,15 +295,15 @@ impl Cluster {
         all.join(",")
     }
 
-    /// Waits until `check` holds.
+    /// Polls `check` until it returns true.
     ///
     /// # Panics
-    /// When it does not within [`PATIENCE`]; `what` says what was waited for.
+    /// If that takes longer than [`WAIT_MAX`]. The message names the condition `what`.
     pub async fn eventually(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> bool) {
         let begin = Instant::now();
         while !check(self).await {
-            assert!(begin.elapsed() < PATIENCE, "waited {PATIENCE:?} in vain: {what}");
-            // Many checks start a program, and would take the CPU from the nodes that they wait for.
+            assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until: {what}");
+            // Back off: many checks start a program, which takes CPU time from the nodes.
             tokio::time::sleep(Duration::from_millis(50).max(begin.elapsed() / 10).min(Duration::from_millis(300)))
                 .await;
         }
@@ -320,14 +320,14 @@ impl Drop for Cluster {
     }
 }
 
-/// The key file may be read by its owner only; nodes refuse others.
+/// Nodes refuse a key file that other users can read.
 fn make_private(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
     let private = std::fs::Permissions::from_mode(0o600);
     std::fs::set_permissions(path, private).expect("the file was just written");
 }
 
-/// A network in 127.0.0.0/8 that nobody uses: parallel tests and test runs must not meet.
+/// Finds an unused network in 127.0.0.0/8, so that parallel tests and test runs don't collide.
 fn free_network() -> [u8; 3] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
@@ -341,7 +341,7 @@ fn free_network() -> [u8; 3] {
     }
 }
 
-/// The right to run a cluster; see [`CLUSTERS_AT_ONCE_MAX`].
+/// A semaphore permit to run one cluster. There are [`CLUSTERS_AT_ONCE_MAX`] permits.
 #[derive(Debug)]
 struct Turn(());
 

@@ -1,4 +1,4 @@
-//! Programs that people use: the `mks` command line, curl, python.
+//! Runs external programs with a time limit: the `mks` command line, curl and Python.
 
 use crate::node::{Node, mks_binary};
 use serde_json::Value;
@@ -6,19 +6,19 @@ use std::ffi::OsStr;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-/// Seconds until a program that hangs is killed; coreutils' `timeout` then says 124.
+/// Seconds until a hanging program is killed. coreutils' `timeout` then exits with 124.
 const COMMAND_SECONDS: &str = "60";
-/// Installing packages may download some megabytes, and a first build of a plugin compiles a standard library.
+/// The time limit for slow commands. Installing packages downloads some megabytes, and the first build of a plugin
+/// compiles a standard library.
 pub(crate) const INSTALL_SECONDS: &str = "600";
 
-/// What a program left behind.
+/// The exit status and the output of a finished program.
 #[derive(Clone, Debug)]
 pub struct Output {
-    /// Exit code of a program, or the HTTP status of curl (0: no answer).
+    /// The exit code of a program, or the HTTP status for curl (0: no response).
     pub status: i32,
-    /// Standard output, or the body.
+    /// Standard output, or the response body for curl.
     pub stdout: Vec<u8>,
-    /// Standard error.
     pub stderr: String,
 }
 
@@ -30,10 +30,10 @@ impl Output {
     }
 }
 
-/// Runs a program with some standard input, bounded in time.
+/// Runs a program with `input` as its standard input, and kills it after `COMMAND_SECONDS`.
 ///
 /// # Panics
-/// When it can't be run at all.
+/// If the program can't be started.
 #[must_use]
 pub fn run(program: impl AsRef<OsStr>, arguments: &[&str], input: &[u8]) -> Output {
     run_for(COMMAND_SECONDS, program.as_ref(), arguments, input)
@@ -42,16 +42,16 @@ pub fn run(program: impl AsRef<OsStr>, arguments: &[&str], input: &[u8]) -> Outp
 pub(crate) fn run_for(seconds: &str, program: &OsStr, arguments: &[&str], input: &[u8]) -> Output {
     let mut command = Command::new("timeout");
     command.arg("--kill-after=5").arg(seconds).arg(program).args(arguments);
-    // Settings of the person who runs the tests must not leak in.
+    // The developer's own `MKS_` variables must not affect the test.
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MKS_")) {
         command.env_remove(name);
     }
-    // `./dev test` sets it for RocksDB in the test binaries only.
+    // `./dev test` sets this variable for RocksDB in the test binaries only.
     command.env_remove("LD_LIBRARY_PATH");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("coreutils' timeout can be run");
-    let mut stdin = child.stdin.take().expect("it was asked for");
-    // A program that ends without reading its input breaks the pipe, which is its right.
+    let mut stdin = child.stdin.take().expect("stdin is piped");
+    // A program may exit without reading its input, so a broken pipe is not an error.
     drop(stdin.write_all(input));
     drop(stdin);
     let output = child.wait_with_output().expect("a child can be waited for");
@@ -74,7 +74,7 @@ pub fn mks_at(addresses: &str, arguments: &[&str]) -> Output {
     mks(&[&["--addr", addresses], arguments].concat())
 }
 
-/// The same with `--json`, for commands that must succeed.
+/// Runs `mks --addr ADDRESSES --json ARGUMENTS`, asserts that it succeeds, and parses the output.
 #[must_use]
 pub fn mks_json(addresses: &str, arguments: &[&str]) -> Value {
     let output = mks_at(addresses, &[&["--json"], arguments].concat());
@@ -82,7 +82,7 @@ pub fn mks_json(addresses: &str, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {output:?}"))
 }
 
-/// Compares what a node holds with the other owners (`mks repair`). Returns the figures; the exit code must agree.
+/// Runs `mks repair` on a node and returns its statistics. Asserts that the exit code agrees with them.
 #[must_use]
 pub fn mks_repair(node: &Node) -> Value {
     let output = mks_at(&node.client_address().to_string(), &["--json", "repair"]);
@@ -104,7 +104,7 @@ pub fn run_patiently(program: impl AsRef<OsStr>, arguments: &[&str]) -> Output {
     run_for(INSTALL_SECONDS, program.as_ref(), arguments, b"")
 }
 
-/// Asks over HTTP with curl; the arguments are curl's own.
+/// Sends an HTTP request with curl. The arguments are passed to curl.
 #[must_use]
 pub fn curl(arguments: &[&str]) -> Output {
     let common = ["--silent", "--show-error", "--max-time", "20", "--write-out", "\n%{http_code}"];
@@ -118,6 +118,6 @@ pub fn curl(arguments: &[&str]) -> Output {
 
 /// Reports that a test can't run here, and why. `./dev test` lists it, and CI fails unless `tests/skips.txt` names it.
 pub fn skipped(test: &str, reason: &str) {
-    // One write, past the capture of the test runner: lines of parallel tests must not mix.
+    // A single write that bypasses the output capture of the test runner, so that lines of parallel tests don't mix.
     drop(std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes()));
 }

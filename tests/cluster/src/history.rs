@@ -1,7 +1,7 @@
-//! What clients did and saw, and what must be true of it under last-write-wins.
+//! Records a history of client operations, and checks it against the guarantees of last write wins.
 //!
-//! The rules are of the outside: values, times and the stamps that nodes answered with. They know nothing of how a node
-//! comes to them, and nothing here is shared with the simulator, so that the two do not err together.
+//! The checker uses only what clients observe: values, times and the timestamps in responses. It shares no code with
+//! the simulator's checker, so that one bug can't affect both.
 
 use crate::client::text_and_timestamp;
 use crate::cluster::Cluster;
@@ -14,51 +14,42 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// A request must be answered by then, one way or the other.
 const DEADLINE_MS: u64 = 1_000;
-/// Bound of one worker's requests.
+/// Limit on the requests of one worker.
 const OPERATIONS_MAX: usize = 100_000;
 
-/// One write: when it was under way, what it wrote (`None`: a delete), and the stamp it was acknowledged with. Without
-/// one nobody knows whether it happened, or will.
+/// A put or a delete, as its client observed it.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// When it began.
     pub begun: Instant,
-    /// When it was answered.
     pub ended: Instant,
-    /// What it wrote; no two writes write the same.
+    /// The value, which is unique among all writes; `None` for a delete.
     pub value: Option<String>,
-    /// Its stamp.
+    /// The timestamp in the acknowledgement. `None`: the write failed, and may have taken effect or may do so later.
     pub stamp: Option<u64>,
 }
 
-/// One answered read: value and stamp, or that the key is absent.
+/// A successful read.
 #[derive(Clone, Debug)]
 pub struct Read {
-    /// When it began.
     pub begun: Instant,
-    /// When it was answered.
     pub ended: Instant,
-    /// What was there.
+    /// The value and its timestamp; `None` if the key was absent.
     pub found: Option<(String, u64)>,
 }
 
-/// All that happened to one key.
+/// All operations on one key, in no particular order.
 #[derive(Clone, Debug, Default)]
 pub struct Story {
-    /// In no order.
     pub writes: Vec<Write>,
-    /// In no order.
     pub reads: Vec<Read>,
 }
 
-/// What clients did, key by key.
+/// All operations of a workload.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// By key.
     pub stories: BTreeMap<String, Story>,
-    /// Failed requests: when they began, through which of the clients, and why.
+    /// The start time, the index of the client, and the error of every failed request.
     pub failures: Vec<(Instant, usize, String)>,
 }
 
@@ -69,7 +60,7 @@ impl Story {
         self.writes.iter().filter(|write| write.stamp.is_some()).filter(over).max_by_key(|write| write.stamp)
     }
 
-    /// Acknowledged writes are stamped in the order in which they happened.
+    /// Checks that the timestamps of acknowledged writes follow their real-time order.
     fn order(&self) -> Result<(), String> {
         let mut by_begin: Vec<&Write> = self.writes.iter().filter(|write| write.stamp.is_some()).collect();
         let mut by_end = by_begin.clone();
@@ -81,13 +72,13 @@ impl Story {
                 highest = highest.max(earlier.stamp);
             }
             if highest >= write.stamp {
-                return Err(format!("{write:?} began after a write with stamp {highest:?} was acknowledged"));
+                return Err(format!("{write:?} began after the acknowledged timestamp {highest:?}"));
             }
         }
         Ok(())
     }
 
-    /// Whether `found` may be what is there once every write that ended before `moment` was over; `None`: all were.
+    /// Checks that the key may hold `found` after all writes that ended before `moment`; `None`: after all writes.
     fn allows(&self, found: Option<(&str, u64)>, moment: Option<Instant>) -> Result<(), String> {
         let latest = self.latest(moment);
         match found {
@@ -95,26 +86,26 @@ impl Story {
                 let Some(write) = self.writes.iter().find(|write| write.value.as_deref() == Some(value)) else {
                     return Err(format!("{value:?} was never written"));
                 };
-                // An earlier attempt of the same write may be there for a while, with an earlier stamp.
+                // An earlier attempt of the same write may be visible for a while, with an earlier timestamp.
                 if write.stamp.is_some_and(|own| own < stamp) {
-                    return Err(format!("{write:?} is there with stamp {stamp}"));
+                    return Err(format!("{write:?} was read with timestamp {stamp}"));
                 }
                 match latest {
-                    Some(latest) if latest.stamp > Some(stamp) => Err(format!("{latest:?} is lost to {write:?}")),
+                    Some(latest) if latest.stamp > Some(stamp) => Err(format!("{latest:?} was lost to {write:?}")),
                     _ => Ok(()),
                 }
             }
-            // Absent: never written, or deleted, perhaps by a delete that nobody heard of again.
+            // An absent key was never written, or was deleted. The delete need not have been acknowledged.
             None => match latest {
                 Some(Write { value: Some(_), .. }) if !self.might_be_deleted(latest) => {
-                    Err(format!("{latest:?} is gone, and nobody deleted it"))
+                    Err(format!("{latest:?} is missing, but was not deleted"))
                 }
                 _ => Ok(()),
             },
         }
     }
 
-    /// Whether there is a delete that may come after this write.
+    /// Whether any delete may be ordered after `write`.
     fn might_be_deleted(&self, write: Option<&Write>) -> bool {
         let stamp = write.and_then(|write| write.stamp);
         self.writes.iter().any(|other| other.value.is_none() && other.stamp.is_none_or(|own| Some(own) > stamp))
@@ -122,10 +113,10 @@ impl Story {
 }
 
 impl History {
-    /// Checks the order of stamps, and every read made with R + W > N.
+    /// Checks the order of timestamps, and every read. The reads must have used R + W > N.
     ///
     /// # Errors
-    /// The first thing that must not be.
+    /// The first violation.
     pub fn check(&self) -> Result<(), String> {
         for (name, story) in &self.stories {
             story.order().map_err(|why| format!("{name}: {why}"))?;
@@ -134,18 +125,18 @@ impl History {
                 story.allows(found, Some(read.begun)).map_err(|why| format!("{name}: {read:?}: {why}"))?;
                 let unborn = |write: &&Write| write.begun > read.ended && write.value.as_deref() == found.map(|f| f.0);
                 if let (Some(_), Some(write)) = (found, story.writes.iter().find(unborn)) {
-                    return Err(format!("{name}: {read:?} saw {write:?} before it was asked for"));
+                    return Err(format!("{name}: {read:?} saw {write:?} before the write began"));
                 }
             }
         }
         Ok(())
     }
 
-    /// Checks what every owner holds at the end, by key: the same, every acknowledged write or a later one, and nothing
-    /// that was deleted.
+    /// Checks the final state: all owners agree, each key has its last acknowledged write or a later one, and no
+    /// deleted value is back.
     ///
     /// # Errors
-    /// The first thing that must not be.
+    /// The first violation.
     pub fn check_end(&self, owners: &[Holdings]) -> Result<(), String> {
         for (name, story) in &self.stories {
             let held: Vec<_> = owners.iter().map(|owner| owner.get(name)).collect();
@@ -158,13 +149,13 @@ impl History {
         Ok(())
     }
 
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
         self.stories.values().flat_map(|story| &story.writes).filter(|write| write.stamp.is_some()).count()
     }
 
-    /// Acknowledged writes that began in a span of time.
+    /// The number of acknowledged writes that began between `from` and `to`.
     #[must_use]
     pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
         let writes = self.stories.values().flat_map(|story| &story.writes);
@@ -182,10 +173,11 @@ impl History {
 }
 
 impl History {
-    /// Waits until the nodes behind `clients`, which own every key, hold the same, and checks that and all before it.
+    /// Checks the history, waits until the nodes behind `clients` converge, and checks their final state. Each of these
+    /// nodes must own every key.
     ///
     /// # Panics
-    /// When they never do, or hold what must not be.
+    /// If the nodes don't converge, or a check fails.
     pub async fn assert_settled(&self, cluster: &Cluster, clients: &[Client]) {
         self.check().unwrap_or_else(|why| panic!("{why}"));
         let all = async || {
@@ -196,7 +188,7 @@ impl History {
             Ok::<_, Error>(held)
         };
         cluster
-            .eventually("all owners hold the same", async |_| {
+            .eventually("all owners converge", async |_| {
                 all().await.is_ok_and(|held| held.iter().all(|other| *other == held[0]))
             })
             .await;
@@ -205,10 +197,10 @@ impl History {
     }
 }
 
-/// What one owner holds: values and their stamps, by key.
+/// The values and timestamps that one owner stores, by key.
 pub type Holdings = BTreeMap<String, (String, u64)>;
 
-/// What a node's own disk holds of these keys.
+/// Reads these keys from the node's own store, with R = 1.
 async fn holdings(client: &Client, names: impl IntoIterator<Item = &String>) -> Result<Holdings, Error> {
     let mut held = Holdings::new();
     for name in names {
@@ -221,7 +213,7 @@ async fn holdings(client: &Client, names: impl IntoIterator<Item = &String>) -> 
     Ok(held)
 }
 
-/// Clients that put, delete and get the same few keys at the same time, all of them through all nodes.
+/// Workers that concurrently put, delete and get the same few keys, through all nodes.
 #[derive(Debug)]
 pub struct Contest {
     stop: Arc<AtomicBool>,
@@ -230,7 +222,7 @@ pub struct Contest {
 }
 
 impl Contest {
-    /// Starts `workers` for each client, on `keys` keys. Needs a runtime with more than one thread.
+    /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -244,23 +236,23 @@ impl Contest {
         Self { stop, acknowledged, workers }
     }
 
-    /// Waits until this number of further writes is acknowledged.
+    /// Waits until `further` more writes are acknowledged.
     ///
     /// # Panics
-    /// When they are not within [`PATIENCE`](crate::PATIENCE).
+    /// If that takes longer than [`WAIT_MAX`](crate::WAIT_MAX).
     pub async fn writes(&self, further: u64) {
         wait_for(&self.acknowledged, further).await;
     }
 
-    /// Lets requests under way end, and sums up.
+    /// Waits for the requests in flight, and merges the histories of all workers.
     ///
     /// # Panics
-    /// When a worker did.
+    /// If a worker panicked.
     pub async fn stop(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         let mut history = History::default();
         for worker in self.workers {
-            history.merge(worker.await.expect("a worker only remembers"));
+            history.merge(worker.await.expect("a worker does not panic"));
         }
         history
     }
@@ -306,14 +298,14 @@ async fn work(
         };
         if let Some(failure) = failure {
             history.failures.push((begun, at, format!("{failure:?}")));
-            // A client that fails at once would otherwise spin.
+            // Keeps the loop from spinning when requests fail immediately.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
     history
 }
 
-/// Puts or deletes; returns the stamp.
+/// Puts `value`, or deletes the key if it is `None`. Returns the timestamp.
 async fn write(client: &Client, name: &str, value: Option<String>) -> Result<u64, Error> {
     let options = WriteOptions { deadline_ms: Some(DEADLINE_MS), ..WriteOptions::default() };
     let key = key("", name.to_owned());
@@ -328,7 +320,7 @@ async fn write(client: &Client, name: &str, value: Option<String>) -> Result<u64
 mod tests {
     use super::*;
 
-    /// Moments a second apart.
+    /// The instant `second` seconds after a fixed origin.
     fn at(second: u64) -> Instant {
         static ZERO: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
         *ZERO + Duration::from_secs(second)
@@ -353,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_last_write_wins_may_do_is_allowed() {
+    fn a_valid_last_write_wins_history_is_accepted() {
         let unheard = write(2, 9, Some("unheard"), None);
         let story = vec![write(0, 1, Some("a"), Some(1)), write(2, 3, Some("b"), Some(5)), unheard];
         let reads = vec![
@@ -369,19 +361,19 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_write_that_is_lost_is_seen() {
+    fn a_lost_acknowledged_write_is_detected() {
         let writes = || vec![write(0, 1, Some("a"), Some(1)), write(2, 3, Some("b"), Some(5))];
         let lost = history(writes(), vec![read(4, 5, Some(("a", 1)))]);
-        assert!(lost.check().is_err(), "a read went back");
+        assert!(lost.check().is_err(), "a stale read");
         assert!(
             end(&lost, Some(("a", 1))).is_err() && end(&lost, None).is_err() && end(&lost, Some(("c", 9))).is_err()
         );
-        assert!(history(writes(), vec![read(0, 1, Some(("b", 5)))]).check().is_err(), "a read saw the future");
-        assert!(end(&lost, Some(("b", 6))).is_err(), "another stamp than was acknowledged");
+        assert!(history(writes(), vec![read(0, 1, Some(("b", 5)))]).check().is_err(), "a read of a future write");
+        assert!(end(&lost, Some(("b", 6))).is_err(), "a later timestamp than the acknowledged one");
     }
 
     #[test]
-    fn a_deleted_value_that_returns_is_seen() {
+    fn a_resurrected_value_is_detected() {
         let writes = vec![write(0, 1, Some("a"), Some(1)), write(2, 3, None, Some(5))];
         let history = history(writes, vec![]);
         assert_eq!(end(&history, None), Ok(()));
@@ -389,11 +381,11 @@ mod tests {
     }
 
     #[test]
-    fn stamps_out_of_order_and_owners_that_differ_are_seen() {
+    fn misordered_timestamps_and_diverged_owners_are_detected() {
         let early = history(vec![write(0, 1, Some("a"), Some(5)), write(2, 3, Some("b"), Some(4))], vec![]);
         assert!(early.check().is_err());
         let fine = history(vec![write(0, 2, Some("a"), Some(5)), write(1, 3, Some("b"), Some(4))], vec![]);
-        assert_eq!(fine.check(), Ok(()), "they were under way at the same time");
+        assert_eq!(fine.check(), Ok(()), "the writes were concurrent");
         let held: Holdings = [("k".to_owned(), ("a".to_owned(), 5))].into();
         assert!(fine.check_end(&[held, Holdings::new()]).is_err());
     }

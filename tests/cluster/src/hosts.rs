@@ -1,12 +1,12 @@
-//! Hosts of their own for nodes: network namespaces on one bridge, whose cables can be cut.
+//! Simulates network partitions: each node runs in its own network namespace, and all namespaces share one bridge.
 //!
 //! ```text
 //! this process --- hub (a namespace with a bridge and nft rules) --- host 1, host 2, ... (a namespace each)
 //! ```
 //!
-//! The test reaches every host through the hub, whatever is cut between two hosts. There is no way out of it.
-//! Everything is named after the process: it goes when [`Hosts`] is dropped, and what a killed test run left goes at
-//! the next one.
+//! The test reaches every host through the hub, even when links between hosts are cut. The hosts have no route to the
+//! outside. Names contain the id of the test process. Dropping [`Hosts`] removes the namespaces, and the next test run
+//! removes those of a killed run.
 
 use crate::command::run;
 use std::fmt::Write as _;
@@ -14,36 +14,36 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Namespaces are named so, then the process, then a number.
+/// A namespace name is this prefix, the process id and a number.
 const PREFIX: &str = "mks-test-";
-/// The host of the test itself; nodes have their ids.
+/// The last address byte of the test process. Nodes use their ids.
 const OUTSIDE: u8 = 254;
-/// A network for measurements, which is routed nowhere (RFC 2544); the third byte is ours.
+/// The benchmarking network of RFC 2544, which is not routed. Each [`Hosts`] picks its own third byte.
 const NETWORK: [u8; 2] = [198, 18];
-/// One table in the hub, seen by every packet between two hosts.
+/// The nftables table in the hub, which filters every packet between two hosts.
 const RULES: &str =
     "table bridge cuts {\n chain forward {\n type filter hook forward priority 0; policy accept;\n }\n}\n";
 
-/// A hub and hosts. Dropping it removes them.
+/// The namespaces of the hub and the hosts. Dropping the value removes them.
 #[derive(Debug)]
 pub struct Hosts {
-    /// What all names begin with.
+    /// The prefix of all namespace names.
     name: String,
     network: [u8; 3],
     count: u8,
 }
 
 impl Hosts {
-    /// Hosts for nodes 1 to `count`.
+    /// Creates hosts for the nodes 1 to `count`.
     ///
     /// # Errors
-    /// Why there can be none here: no rights, no `ip`, no `nft`, a kernel without bridges.
+    /// If the user lacks privileges, `ip` or `nft` is missing, or the kernel has no bridges.
     pub fn make(count: u8) -> Result<Self, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let network = free_network(process + number)?;
-        // Whatever is made from here on is removed by dropping it, also when the next step fails.
+        // Created first, so that its `Drop` cleans up if a later step fails.
         let hosts = Self { name: format!("{PREFIX}{process}-{number}-"), network, count };
         let (hub, outside) = (hosts.hub(), format!("mks{process}o{number}"));
         ip(&["netns", "add", &hub])?;
@@ -88,14 +88,14 @@ impl Hosts {
         self.network
     }
 
-    /// From now on nothing that `from` sends reaches `to`; the other direction is as it was.
+    /// Drops all packets from `from` to `to`. The other direction is not affected.
     ///
     /// # Panics
-    /// When the rule can't be made: others could.
+    /// If `nft` rejects the rule.
     pub fn cut(&self, from: u8, to: u8) {
         let (from, to) = (self.address(from), self.address(to));
         let rule = format!("add rule bridge cuts forward ip saddr {from} ip daddr {to} drop");
-        self.rules(&rule).expect("a rule like the first ones");
+        self.rules(&rule).expect("nft accepts the rule");
     }
 
     /// Cuts a host off from all others, both ways.
@@ -106,12 +106,12 @@ impl Hosts {
         }
     }
 
-    /// Every cable is whole again.
+    /// Restores all links.
     ///
     /// # Panics
-    /// See [`Hosts::cut`].
+    /// If `nft` fails.
     pub fn heal(&self) {
-        self.rules("flush chain bridge cuts forward").expect("rules can go as they came");
+        self.rules("flush chain bridge cuts forward").expect("nft flushes the rules");
     }
 
     fn rules(&self, text: &str) -> Result<(), String> {
@@ -124,7 +124,7 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         let mut names: Vec<String> = (1..=self.count).map(|host| self.namespace(host)).collect();
         names.push(self.hub());
-        // The other ends of their cables go with them.
+        // Deleting a namespace also deletes both ends of its veth pairs.
         names.iter().for_each(|name| remove(name));
     }
 }
@@ -133,7 +133,7 @@ fn ip(arguments: &[&str]) -> Result<(), String> {
     let output = run("ip", arguments, b"");
     let line = || {
         arguments.iter().fold(String::from("ip"), |mut line, word| {
-            write!(line, " {word}").expect("a string grows");
+            write!(line, " {word}").expect("writing to a String can't fail");
             line
         })
     };
@@ -141,7 +141,7 @@ fn ip(arguments: &[&str]) -> Result<(), String> {
 }
 
 fn first_line(text: &str) -> &str {
-    text.trim().lines().next().unwrap_or("it said nothing")
+    text.trim().lines().next().unwrap_or("no error output")
 }
 
 fn namespaces() -> Vec<String> {
@@ -149,7 +149,7 @@ fn namespaces() -> Vec<String> {
     listed.lines().filter_map(|line| line.split_whitespace().next()).map(ToOwned::to_owned).collect()
 }
 
-/// Removes a namespace of ours. Processes in it are nodes of a test that is over: they end first.
+/// Kills the nodes that are left in a test's namespace, and deletes the namespace.
 fn remove(name: &str) {
     let left = run("ip", &["netns", "pids", name], b"").text();
     for process in left.split_whitespace() {
@@ -158,7 +158,7 @@ fn remove(name: &str) {
     drop(run("ip", &["netns", "delete", name], b""));
 }
 
-/// Removes what test runs left that were killed themselves.
+/// Removes the namespaces of test runs that were killed.
 fn sweep() {
     for name in namespaces() {
         let process = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
@@ -169,7 +169,7 @@ fn sweep() {
     }
 }
 
-/// A network that no interface of this machine is in.
+/// Finds a network that no interface of this machine uses.
 fn free_network(start: u32) -> Result<[u8; 3], String> {
     let taken = run("ip", &["-4", "address", "show"], b"");
     if taken.status != 0 {

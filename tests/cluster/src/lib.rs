@@ -1,13 +1,12 @@
-//! A harness for tests of what a cluster promises: real `mks` processes on loopback, started, killed and asked as their
-//! users would.
+//! A harness for black-box cluster tests. It starts, kills and queries real `mks` processes.
 //!
-//! **What is absent:** any knowledge of what is inside a node. Tests see processes, ports, files and exit codes; one of
-//! them plays the bad disk of a stopped node, through the store's own front door.
+//! The harness knows nothing about the internals of a node: it sees processes, ports, files and exit codes. Some tests
+//! also open the store of a stopped node, for example to simulate disk corruption.
 //!
-//! Clusters run on loopback, or, where it can be had, on hosts of their own whose cables can be cut ([`Hosts`]).
+//! Clusters run on loopback, or in network namespaces whose links can be cut ([`Hosts`]).
 //!
-//! The binary is `$MKS_BIN`, or the `mks` beside the test binary; `./dev test` builds it first. Every cluster has a
-//! loopback network (127.x.y.0/24) of its own, so tests may run side by side and next to a local cluster.
+//! The binary is `$MKS_BIN`, or the `mks` beside the test binary; `./dev test` builds it first. Every cluster has its
+//! own loopback network (127.x.y.0/24), so tests can run in parallel and next to a local cluster.
 
 mod causal;
 mod client;

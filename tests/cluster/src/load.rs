@@ -1,4 +1,4 @@
-//! Clients that put and get without pause, and remember what they were promised.
+//! A background load of puts and gets that records which writes were acknowledged.
 
 use crate::client::{TextClient as _, text};
 use crate::node::PATIENCE;
@@ -10,23 +10,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Bound of one worker's keys.
+/// Limit on the keys that one worker writes.
 const KEYS_PER_WORKER_MAX: usize = 50_000;
-/// A request must be answered by then, one way or the other.
 const DEADLINE_MS: u64 = 3_000;
-/// Requests that a stubborn worker makes of one.
+/// Attempts per request of a worker with failover.
 const TRIES: usize = 10;
-/// Acknowledged puts that are read again at the same time.
+/// Concurrent reads when the acknowledged puts are verified.
 const READS_AT_ONCE: usize = 16;
 
-/// What the clients saw.
+/// The outcome of a [`Load`].
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Every put that was answered OK: key and value.
+    /// The key and value of every acknowledged put.
     pub acknowledged: BTreeMap<String, String>,
-    /// Every request that failed: when it began, and why.
+    /// The start time and the error of every failed request.
     pub failures: Vec<(Instant, String)>,
-    /// How long each request took that was answered well.
+    /// The latency of every successful request.
     pub times: Vec<Duration>,
 }
 
@@ -38,7 +37,7 @@ impl Report {
         late.map(|(_, why)| why.as_str()).collect()
     }
 
-    /// What 99 of 100 requests that were answered well did not exceed.
+    /// The 99th percentile latency of the successful requests.
     #[must_use]
     pub fn p99(&self) -> Duration {
         let mut times = self.times.clone();
@@ -46,18 +45,18 @@ impl Report {
         times.get(times.len() * 99 / 100).copied().unwrap_or_default()
     }
 
-    /// No request failed, and what was acknowledged is there, as `client` reads it.
+    /// Asserts that no request failed, and that `client` reads every acknowledged put.
     ///
     /// # Panics
-    /// When clients have noticed something, or were too few to tell.
+    /// If a request failed, a put is lost, or there were too few requests to be meaningful.
     pub async fn assert_unnoticed(&self, client: &Client) {
         let Self { acknowledged, failures, times } = self;
         assert!(failures.is_empty(), "{} requests failed: {failures:#?}", failures.len());
-        assert!(times.len() > 100, "only {} answers: that proves nothing", times.len());
+        assert!(times.len() > 100, "too few responses: {}", times.len());
         let mut reads = JoinSet::new();
         for (name, value) in acknowledged.clone() {
             if reads.len() >= READS_AT_ONCE {
-                reads.join_next().await.expect("some are under way").expect("it was read");
+                reads.join_next().await.expect("reads are in flight").expect("the read succeeds");
             }
             let client = client.clone();
             reads.spawn(async move {
@@ -66,12 +65,12 @@ impl Report {
             });
         }
         while let Some(read) = reads.join_next().await {
-            read.expect("it was read");
+            read.expect("the read succeeds");
         }
     }
 }
 
-/// Workers under way. Each one puts a key of its own, then gets it, and again.
+/// Running workers. In a loop, each worker puts a new key and reads it back.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -80,14 +79,14 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts `workers`, spread over `clients`. Needs a runtime with more than one thread: the test itself blocks.
+    /// Starts `workers`, spread over `clients`. Needs a multi-threaded runtime, because the test itself blocks.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, durability: Durability) -> Self {
         let asker = |worker: usize| Asker { clients: vec![clients[worker % clients.len()].clone()], tries: 1 };
         Self::of((0..workers).map(asker), durability)
     }
 
-    /// The same with workers that ask the next node when one fails, as a client does that knows several.
+    /// Like [`Load::start`], but a worker retries a failed request on the next node.
     #[must_use]
     pub fn start_stubborn(clients: &[Client], workers: usize, durability: Durability) -> Self {
         let asker = |worker: usize| {
@@ -107,23 +106,23 @@ impl Load {
         Self { stop, acknowledged, workers }
     }
 
-    /// Waits until this number of further puts is acknowledged.
+    /// Waits until `further` more puts are acknowledged.
     ///
     /// # Panics
-    /// When they are not within [`PATIENCE`].
+    /// If that takes longer than [`WAIT_MAX`].
     pub async fn writes(&self, further: u64) {
         wait_for(&self.acknowledged, further).await;
     }
 
-    /// Lets requests under way end, and sums up.
+    /// Waits for the requests in flight, and merges the reports of all workers.
     ///
     /// # Panics
-    /// When a worker read something else than it wrote.
+    /// If a worker read a value other than the one that it wrote.
     pub async fn stop(self) -> Report {
         self.stop.store(true, Ordering::Relaxed);
         let mut sum = Report::default();
         for worker in self.workers {
-            let report = worker.await.expect("a worker fails only by a wrong answer, which it has shown");
+            let report = worker.await.expect("no worker read a wrong value");
             sum.acknowledged.extend(report.acknowledged);
             sum.failures.extend(report.failures);
             sum.times.extend(report.times);
@@ -132,11 +131,11 @@ impl Load {
     }
 }
 
-/// Whom a worker asks.
+/// Sends a worker's requests, and retries a failed request on the next node.
 #[derive(Debug)]
 struct Asker {
     clients: Vec<Client>,
-    /// How often it asks the same, of one node after the other.
+    /// Attempts per request.
     tries: usize,
 }
 
@@ -150,7 +149,7 @@ impl Asker {
             }
             pause().await;
         }
-        Err(last.expect("it is asked once at least"))
+        Err(last.expect("there is at least one attempt"))
     }
 }
 
@@ -173,7 +172,7 @@ async fn work(
         let options = put.options.get_or_insert_default();
         options.deadline_ms = Some(DEADLINE_MS);
         options.set_durability(durability);
-        // Asked again, it is the same request.
+        // The request id lets the nodes deduplicate retries.
         options.request_id = format!("{:16}", format!("{worker}-{number}")).into();
         let ask = |client: Client| {
             let put = put.clone();
@@ -213,7 +212,7 @@ pub(crate) async fn wait_for(acknowledged: &AtomicU64, further: u64) {
     }
 }
 
-/// A client that fails at once would otherwise spin.
+/// Keeps a loop from spinning when requests fail immediately.
 async fn pause() {
     tokio::time::sleep(Duration::from_millis(10)).await;
 }

@@ -1,4 +1,4 @@
-//! One `mks start` process: its files, its ports, its life and its many deaths.
+//! Controls one `mks start` process: its files, its ports, and starting and stopping it.
 
 use crate::command::curl;
 use crate::native_code;
@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for what must happen; only failures take this long, and a machine that is busy.
+/// How long a test waits for a condition. Only a failing test or a busy machine takes this long.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Of requests that name no other one.
+/// The default deadline of requests.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How often a test looks again.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(20);
 /// Lines of a node's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 40;
 
-/// Ports are the same on every node, addresses differ.
+/// All nodes use the same ports, on different IP addresses.
 const CLIENT_PORT: u16 = 7401;
 const PEER_PORT: u16 = 7402;
 const HTTP_PORT: u16 = 7403;
@@ -27,7 +27,7 @@ const HTTP_PORT: u16 = 7403;
 /// The binary under test.
 ///
 /// # Panics
-/// When there is none.
+/// If the binary does not exist.
 #[must_use]
 pub fn mks_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("MKS_BIN") {
@@ -40,7 +40,7 @@ pub fn mks_binary() -> PathBuf {
     beside
 }
 
-/// A node that may or may not run. Dropping it kills the process.
+/// A node, running or stopped. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node {
     id: u64,
@@ -49,15 +49,15 @@ pub struct Node {
     arguments: Vec<String>,
     /// A command that runs the binary, such as `env NAME=value`.
     wrapper: Vec<String>,
-    /// What it runs; `None`: [`mks_binary`].
+    /// The binary to run; `None`: [`mks_binary`].
     binary: Option<PathBuf>,
-    /// The network namespace that it runs in; `None`: this process's own.
+    /// The node's network namespace; `None`: the namespace of the test process.
     namespace: Option<String>,
     child: Option<Child>,
 }
 
 impl Node {
-    /// A node that listens on `address` and keeps config, log and data in `directory`; nothing is started.
+    /// Creates a stopped node that listens on `address` and keeps its config, log and data in `directory`.
     pub(crate) fn new(id: u64, address: Ipv4Addr, directory: PathBuf) -> Self {
         std::fs::create_dir_all(&directory).expect("the test's directory is writable");
         Self {
@@ -72,37 +72,33 @@ impl Node {
         }
     }
 
-    /// Its id.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Where clients speak gRPC.
+    /// The gRPC address for clients.
     #[must_use]
     pub fn client_address(&self) -> SocketAddr {
         (IpAddr::V4(self.address), CLIENT_PORT).into()
     }
 
-    /// Where other nodes speak gRPC, and gossip.
+    /// The address for gRPC and gossip between nodes.
     #[must_use]
     pub fn peer_address(&self) -> SocketAddr {
         (IpAddr::V4(self.address), PEER_PORT).into()
     }
 
-    /// Where HTTP is.
     #[must_use]
     pub fn http_address(&self) -> SocketAddr {
         (IpAddr::V4(self.address), HTTP_PORT).into()
     }
 
-    /// Where its records lie.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.directory.join("data")
     }
 
-    /// Its config file.
     #[must_use]
     pub fn config_path(&self) -> PathBuf {
         self.directory.join("mks.toml")
@@ -112,14 +108,14 @@ impl Node {
         self.directory.join("log")
     }
 
-    /// Everything it has logged so far, in all its lives.
+    /// The node's whole log, across all restarts.
     #[must_use]
     pub fn log(&self) -> String {
         let bytes = std::fs::read(self.log_path()).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// The end of [`Node::log`], for people.
+    /// The last lines of [`Node::log`], for failure messages.
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
@@ -127,34 +123,34 @@ impl Node {
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
     }
 
-    /// Replaces its config; counts from its next start.
+    /// Replaces the config file. The change applies from the next start.
     pub fn configure(&mut self, text: &str) {
         std::fs::write(self.config_path(), text).expect("the test's directory is writable");
     }
 
-    /// Flags of its next start, after `--config`.
+    /// Sets the flags that follow `--config` from the next start on.
     pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
-    /// From its next start on, this command runs the binary. It must replace itself, so that signals reach the node.
+    /// Sets a command that runs the binary from the next start on. It must `exec`, so that signals reach the node.
     pub fn set_wrapper(&mut self, command: &[&str]) {
         self.wrapper = command.iter().map(ToString::to_string).collect();
     }
 
-    /// From its next start on it runs this binary, such as that of a release; `None`: the one under test.
+    /// Sets the binary for the next starts, such as that of a release; `None`: the binary under test.
     pub fn set_binary(&mut self, binary: Option<&Path>) {
         self.binary = binary.map(Path::to_path_buf);
     }
 
-    /// From its next start on it runs in this network namespace.
+    /// Sets the network namespace for the next starts.
     pub(crate) fn set_namespace(&mut self, name: String) {
         self.namespace = Some(name);
     }
 
     /// Starts the process and returns at once.
     pub fn start(&mut self) {
-        // At later starts a missing data directory is a lost disk.
+        // Only the first start gets the plugin cache. At later starts, a missing data directory simulates a lost disk.
         if self.binary.is_none() && !self.log_path().exists() {
             native_code::provide(&self.data_dir());
         }
@@ -167,17 +163,17 @@ impl Node {
         self.start_logging_to(log.into());
     }
 
-    /// As [`Node::start`], with another place for its log.
+    /// Like [`Node::start`], but the node logs to `stderr`.
     pub fn start_logging_to(&mut self, stderr: Stdio) {
-        assert!(!self.running(), "node {} runs already", self.id);
+        assert!(!self.running(), "node {} is already running", self.id);
         let binary = self.binary.clone().unwrap_or_else(mks_binary);
-        // `env` and `ip` become the command: signals reach the node itself.
+        // `env` and `ip` exec the command, so signals reach the node itself.
         let mut command = Command::new("env");
         command.env_remove("LD_LIBRARY_PATH");
         command.args(self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]));
         command.args(&self.wrapper).arg(binary);
         command.arg("start").arg("--config").arg(self.config_path()).args(&self.arguments);
-        // Settings of the person who runs the tests must not leak in.
+        // The developer's own `MKS_` variables must not affect the test.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MKS_")) {
             command.env_remove(name);
         }
@@ -185,24 +181,23 @@ impl Node {
         self.child = Some(child.expect("the mks binary can be run"));
     }
 
-    /// Whether the process lives.
     pub fn running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// The id of its process.
+    /// The process id.
     ///
     /// # Panics
-    /// When it was not started.
+    /// If the node was not started.
     #[must_use]
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the node runs").id()
+        self.child.as_ref().expect("the node was started").id()
     }
 
-    /// `kill -9`, and waits until the process is gone.
+    /// Sends `SIGKILL`, and waits until the process has exited.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // A process that is gone already is just as dead.
+            // An error means that the process has already exited.
             drop(child.kill());
             drop(child.wait());
         }
@@ -211,19 +206,19 @@ impl Node {
     /// Sends a signal by its name, such as `TERM`.
     ///
     /// # Panics
-    /// When the process does not live.
+    /// If the process is not running.
     pub fn signal(&self, name: &str) {
         let status = Command::new("kill").arg(format!("-{name}")).arg(self.pid().to_string()).status();
-        assert!(status.expect("there is a kill command").success(), "node {} took no SIG{name}", self.id);
+        assert!(status.expect("there is a kill command").success(), "sending node {} SIG{name} failed", self.id);
     }
 
     /// Waits for the process to end by itself.
     ///
     /// # Panics
-    /// When it does not within [`PATIENCE`].
+    /// If the process still runs after [`WAIT_MAX`].
     pub fn wait_exit(&mut self) -> ExitStatus {
         let begin = Instant::now();
-        let child = self.child.as_mut().expect("only a started node can end");
+        let child = self.child.as_mut().expect("the node was started");
         while begin.elapsed() < PATIENCE {
             if let Some(status) = child.try_wait().expect("a child can be waited for") {
                 self.child = None;
@@ -234,16 +229,16 @@ impl Node {
         panic!("node {} still runs after {PATIENCE:?}; its log ends with\n{}", self.id, self.log_tail());
     }
 
-    /// Asks the process to stop and waits for that.
+    /// Sends `SIGTERM`, and waits until the process has exited.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait_exit()
     }
 
-    /// Starts the process and expects it to refuse: returns what it logged in this life.
+    /// Starts the process and expects it to exit with an error. Returns the log of this run.
     ///
     /// # Panics
-    /// When it goes on running, or ends as if all were well.
+    /// If the process keeps running, exits successfully, or dies of a signal.
     pub fn start_refused(&mut self) -> String {
         let before = self.log().len();
         self.start_with_own_log();
@@ -254,10 +249,10 @@ impl Node {
         log
     }
 
-    /// Whether it serves clients now.
+    /// Whether `/ready` returns 200.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        // Without curl: a process for each look would take a whole core.
+        // Avoids curl: starting a process for each poll would take a whole core.
         let ask = || -> io::Result<bool> {
             let mut stream = TcpStream::connect_timeout(&self.http_address(), DEADLINE)?;
             stream.set_read_timeout(Some(DEADLINE))?;
@@ -269,17 +264,17 @@ impl Node {
         ask().unwrap_or(false)
     }
 
-    /// Waits until it serves clients.
+    /// Waits until the node serves clients.
     ///
     /// # Panics
-    /// When it ends, or does not serve within [`PATIENCE`].
+    /// If the node exits, or is not ready within [`WAIT_MAX`].
     pub fn wait_ready(&mut self) {
         let begin = Instant::now();
         while !self.is_ready() {
             assert!(self.running(), "node {} stopped; its log ends with\n{}", self.id, self.log_tail());
             assert!(
                 begin.elapsed() < PATIENCE,
-                "node {} does not serve after {PATIENCE:?}; its log ends with\n{}",
+                "node {} is not ready after {PATIENCE:?}; its log ends with\n{}",
                 self.id,
                 self.log_tail()
             );
@@ -287,13 +282,13 @@ impl Node {
         }
     }
 
-    /// An HTTP address on this node.
+    /// The HTTP URL of a path on this node.
     #[must_use]
     pub fn url(&self, path_and_query: &str) -> String {
         format!("http://{}{path_and_query}", self.http_address())
     }
 
-    /// What `/metrics` says.
+    /// The body of `/metrics`.
     #[must_use]
     pub fn metrics(&self) -> String {
         curl(&[&self.url("/metrics")]).text()
@@ -302,14 +297,14 @@ impl Node {
     /// A gRPC client of this node, connected when it is first used.
     #[must_use]
     pub fn client(&self) -> Client {
-        let client = Client::new([self.client_address().to_string()]).expect("an address of its own");
+        let client = Client::new([self.client_address().to_string()]).expect("the address is valid");
         client.with_deadline(DEADLINE)
     }
 
-    /// Copies its data directory, as a snapshot of its file system would have it.
+    /// Copies the data directory like a file system snapshot: a running node is paused during the copy.
     ///
     /// # Panics
-    /// When the copy can't be made.
+    /// If the copy fails.
     pub fn copy_data_dir(&mut self, to: &Path) {
         let runs = self.running();
         if runs {
@@ -321,14 +316,14 @@ impl Node {
         }
     }
 
-    /// Moves its data directory away, as an operator who lost a disk would find it.
+    /// Moves the data directory away, to simulate a lost disk.
     pub fn take_data_dir(&mut self, to: &Path) {
-        std::fs::rename(self.data_dir(), to).expect("both directories lie in the test's own one");
+        std::fs::rename(self.data_dir(), to).expect("both paths are in the test's directory");
     }
 }
 
 /// # Panics
-/// When the copy can't be made.
+/// If the copy fails.
 pub fn copy_directory(from: &Path, to: &Path) {
     let status = Command::new("cp").arg("-r").arg(from).arg(to).status();
     assert!(status.expect("there is a cp command").success(), "{} was not copied", from.display());

@@ -1,13 +1,13 @@
-//! Clients in Python: their packages, and the modules that are made from the protos.
+//! Sets up Python clients: a virtual environment, and the modules generated from the protos.
 
 use crate::command::{INSTALL_SECONDS, run, run_for};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// A Python with these packages, kept in `directory` from run to run; `Err` says why there is none.
+/// Creates a virtual environment with these packages in `directory`, and returns its interpreter. Later runs reuse it.
 ///
 /// # Errors
-/// The last words of the program that failed.
+/// The last line of stderr of the program that failed.
 pub fn python_venv(directory: &Path, packages: &[&str]) -> Result<PathBuf, String> {
     let python = directory.join("bin/python");
     let ready = directory.join("ready");
@@ -17,7 +17,7 @@ pub fn python_venv(directory: &Path, packages: &[&str]) -> Result<PathBuf, Strin
     let place = directory.to_string_lossy();
     let step = |program: &OsStr, arguments: &[&str]| {
         let output = run_for(INSTALL_SECONDS, program, arguments, b"");
-        let words = output.stderr.trim().lines().last().unwrap_or("it said nothing").to_owned();
+        let words = output.stderr.trim().lines().last().unwrap_or("no error output").to_owned();
         if output.status == 0 { Ok(()) } else { Err(format!("{} failed: {words}", program.display())) }
     };
     step("python3".as_ref(), &["-m", "venv", "--clear", &place])?;
@@ -26,11 +26,10 @@ pub fn python_venv(directory: &Path, packages: &[&str]) -> Result<PathBuf, Strin
     Ok(python)
 }
 
-/// Makes Python modules of the contracts in a new directory. Returns the setting of the environment by which Python
-/// finds them.
+/// Generates Python modules from the protos in a new directory. Returns the `PYTHONPATH=...` setting for them.
 ///
 /// # Panics
-/// When the compiler for protos fails.
+/// If the proto compiler fails.
 #[must_use]
 pub fn python_modules(python: &Path, directory: &Path) -> String {
     std::fs::create_dir(directory).expect("the directory is new");

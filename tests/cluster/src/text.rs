@@ -1,4 +1,4 @@
-//! Reading Prometheus' text format.
+//! Reads values from the Prometheus text format.
 
 /// The value of the first series whose name is `name` and whose labels contain `labels`; 0 if there is none.
 #[must_use]
@@ -6,7 +6,7 @@ pub fn metric(metrics: &str, name: &str, labels: &[&str]) -> f64 {
     series(metrics, name, labels).next().unwrap_or(0.0)
 }
 
-/// The sum over all such series.
+/// The sum of all series whose name is `name` and whose labels contain `labels`.
 #[must_use]
 pub fn metric_sum(metrics: &str, name: &str, labels: &[&str]) -> f64 {
     series(metrics, name, labels).sum()
