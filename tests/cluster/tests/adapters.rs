@@ -1,4 +1,4 @@
-//! Adapters that see values: a cluster whose nodes have different ones, and one that gets them while clients go on.
+//! Storage adapters that transform values: clusters with mixed adapters, and migration to adapters under load.
 
 use crate::scrub::{self, KEYS, QUIET, held, name, put, stored};
 use mks_client::Client;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// A key for what a node keeps.
+/// Generates a key file for encryption at rest.
 fn storage_key(cluster: &Cluster, name: &str) -> PathBuf {
     let path = cluster.path(name);
     assert_eq!(mks(&["keygen", &path.to_string_lossy()]).status, 0);
@@ -26,7 +26,7 @@ fn chain(key: &Path) -> String {
     format!("[\"compress\", {}, \"fjall\"]", encrypt(key))
 }
 
-/// Whether any file below a directory holds these bytes.
+/// Whether any file below `directory` contains `text`.
 fn shows(directory: &Path, text: &str) -> bool {
     fs::read_dir(directory).unwrap().flatten().any(|entry| {
         let path = entry.path();
@@ -35,20 +35,20 @@ fn shows(directory: &Path, text: &str) -> bool {
     })
 }
 
-/// A byte of what lies in the engine that says which secret it was encrypted with.
+/// The offset of a byte of the encryption key id in a stored value.
 const KEY_ID_AT: usize = 6;
 
-/// Turns a bit in the value of each of some keys, as it lies in the engine of a node that does not run: in this byte,
-/// or in the last one.
+/// Flips one bit in stored values of a stopped node. Each item of `places` is a key number and a byte offset. An offset
+/// beyond the value means its last byte.
 fn damage(node: &mut Node, places: &[(usize, usize)]) {
     assert!(!node.running());
     let directory = node.data_dir().join("store");
-    // To look past the adapters one has to deny that there are any.
+    // To bypass the adapters, temporarily remove them from the store's marker file.
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
     let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
     fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).unwrap();
-    let store = open(&Options { directory, ..Options::default() }).expect("a whole store");
+    let store = open(&Options { directory, ..Options::default() }).expect("the store opens");
     for (i, at) in places {
         let (key, mut value) = stored(&*store, *i);
         let last = value.len() - 1;
@@ -60,7 +60,7 @@ fn damage(node: &mut Node, places: &[(usize, usize)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_encrypts_is_a_member_like_any_other_and_its_damage_is_mended() {
+async fn an_encrypting_node_works_with_plain_nodes_and_repairs_corruption() {
     let mut cluster = Cluster::empty();
     let (key, other_key) = (storage_key(&cluster, "storage.key"), storage_key(&cluster, "other.key"));
     let joiner = NodeSetup::joiner(&[1]).with(QUIET);
@@ -80,7 +80,7 @@ async fn a_node_that_encrypts_is_a_member_like_any_other_and_its_damage_is_mende
     for id in [1, 3] {
         cluster.node_mut(id).start();
     }
-    // Neither without its adapters nor with another key does it start, and nothing is lost by trying.
+    // The node refuses to start without its adapters or with another key, and the attempts lose no data.
     for setup in [joiner.clone(), joiner.clone().with_adapter(&chain(&other_key))] {
         cluster.reconfigure(2, &setup);
         let log = cluster.node_mut(2).start_refused();
@@ -92,9 +92,9 @@ async fn a_node_that_encrypts_is_a_member_like_any_other_and_its_damage_is_mende
     cluster.node_mut(2).start();
     cluster.wait_ready();
     cluster
-        .eventually("a scrub of node 2 reaches both other owners and mends the records", async |cluster| {
+        .eventually("a scrub of node 2 repairs both records from the other owners", async |cluster| {
             let seen = scrub::scrub(cluster.node(2));
-            assert!(seen["records"].as_u64() >= Some(KEYS as u64), "no record ends it: {seen}");
+            assert!(seen["records"].as_u64() >= Some(KEYS as u64), "a corrupt record does not abort the scrub: {seen}");
             scrub::status(cluster.node(2))["scrub"]["mended"] == 2
         })
         .await;
@@ -106,7 +106,7 @@ async fn a_node_that_encrypts_is_a_member_like_any_other_and_its_damage_is_mende
     assert_eq!(held(&cluster.node(2).client()).await, KEYS);
     assert!(cluster.node_mut(2).terminate().success());
     let shown = shows(&cluster.node(2).data_dir().join("store"), &format!("value of {:04}", 7));
-    assert!(!shown, "not even what is kept of the damaged record: {}", name(7));
+    assert!(!shown, "no plaintext of the corrupt record is on disk: {}", name(7));
 }
 
 fn migrate(node: &Node, from: &str, to: &str) -> mks_tests_cluster::Output {
@@ -114,7 +114,7 @@ fn migrate(node: &Node, from: &str, to: &str) -> mks_tests_cluster::Output {
     mks_patiently(&["--json", "storage", "migrate", "--config", &config, "--from", from, "--to", to])
 }
 
-/// Begins a migration and kills it at once.
+/// Starts a migration and kills it after 300 ms.
 fn begin_migration(node: &Node, to: &str) {
     let binary = mks_tests_cluster::mks_binary();
     let config = node.config_path();
@@ -131,7 +131,7 @@ fn begin_migration(node: &Node, to: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_under_load_gets_compression_and_encryption_node_by_node_and_loses_nothing() {
+async fn a_rolling_migration_to_compression_and_encryption_loses_nothing() {
     let mut cluster = Cluster::of(3);
     let setup = |id: u64| if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
@@ -143,29 +143,29 @@ async fn a_cluster_under_load_gets_compression_and_encryption_node_by_node_and_l
         let key = storage_key(&cluster, &format!("storage-{id}.key"));
         let encrypted = chain(&key);
         let refused = migrate(cluster.node(id), "fjall", &encrypted);
-        assert!(refused.status == 1 && refused.stderr.contains("in use"), "it runs: {refused:?}");
+        assert!(refused.status == 1 && refused.stderr.contains("in use"), "the node is running: {refused:?}");
         assert!(cluster.node_mut(id).terminate().success());
         let refused = migrate(cluster.node(id), "compress,fjall", &encrypted);
         assert!(refused.status == 1 && refused.stderr.contains("nothing was changed"), "{refused:?}");
         begin_migration(cluster.node(id), &encrypted);
         let output = migrate(cluster.node(id), "fjall", &encrypted);
-        // The one that was killed may have come to its end.
+        // The killed migration may have completed.
         if output.status != 0 {
             assert!(output.stderr.contains("behind compress"), "{output:?}");
         } else {
-            let done: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON for scripts");
+            let done: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
             assert_eq!(done["to"]["adapters"][0], "compress lz4/1");
-            // All but the last renaming may have been done as well.
+            // The killed migration may also have done everything but the final rename.
             let all = || done["tables"][0]["entries"].as_u64() >= Some(KEYS as u64);
             assert!(done["copied"] == false || all(), "{done}");
         }
         cluster.reconfigure(id, &setup(id).with_adapter(&encrypted));
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
-        assert!(!cluster.node(id).log().contains("copying the store"), "it was copied before");
+        assert!(!cluster.node(id).log().contains("copying the store"), "the store was already migrated");
         cluster.wait_back(id).await;
     }
-    // And one of them back again, by its config alone.
+    // Migrate one node back, only by changing its config.
     let earlier = format!("earlier = [\"compress\", {}]", encrypt(&cluster.path("storage-3.key")));
     assert!(cluster.node_mut(3).terminate().success());
     cluster.reconfigure(3, &setup(3).with(&earlier));

@@ -1,4 +1,4 @@
-//! Bad input on every port: a typed error or a counted drop, nothing lost, node alive.
+//! Bad input on every port causes a typed error or a counted drop. The node stays up and loses no data.
 
 use bytes::Bytes;
 use mks_client::{Client, Error, connect, get_request, key, kv_client, put_request};
@@ -11,7 +11,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 use tonic::Code;
 
-/// Reproducible noise (an xorshift generator).
+/// Reproducible random bytes from an xorshift generator.
 struct Noise(u64);
 
 impl Noise {
@@ -26,7 +26,7 @@ impl Noise {
     }
 }
 
-/// Every node lives, serves, and still has the value.
+/// Asserts that every node is running, serves requests, and still has the test value.
 async fn assert_unharmed(cluster: &mut Cluster) {
     for node in cluster.nodes() {
         assert!(node.running() && node.is_ready(), "node {} serves", node.id());
@@ -37,7 +37,7 @@ async fn assert_unharmed(cluster: &mut Cluster) {
         client.put_text(&format!("new-{id}"), "value").await.unwrap();
     }
     cluster
-        .eventually("everybody is seen alive", async |cluster| {
+        .eventually("all members are alive", async |cluster| {
             let members = cluster.node(1).client().members().await;
             members.is_ok_and(|members| members.len() == 3 && members.iter().all(|member| member.alive))
         })
@@ -54,12 +54,12 @@ fn dropped(node: &Node) -> f64 {
     metric_sum(&node.metrics(), "mks_gossip_dropped_total", &[])
 }
 
-/// Sends bytes and reads until the other side has had enough.
+/// Sends bytes, and waits briefly for a response or for the connection to close.
 fn talk(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
-    // The node may hang up at any point; whether it does is its business.
+    // The node may close the connection at any point.
     drop(stream.write_all(bytes));
     drop(stream.read(&mut [0; 4_096]));
 }
@@ -75,7 +75,7 @@ async fn garbage_bytes_on_every_tcp_port_harm_nothing() {
             for size in [0, 1, 9, 500, 100_000] {
                 talk(address, &noise.bytes(size));
             }
-            // Far enough into the protocol to reach the framing behind it.
+            // A valid HTTP/2 preface, so that the garbage reaches the frame parser.
             talk(address, &[PREFACE, &noise.bytes(2_000)].concat());
             // A settings frame, then a frame that claims 16 MiB.
             talk(address, &[PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0], &[0xff; 64]].concat());
@@ -102,9 +102,9 @@ async fn garbage_datagrams_are_dropped_and_counted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn true_datagrams_that_are_truncated_changed_or_replayed_are_dropped_and_counted() {
+async fn truncated_altered_and_replayed_datagrams_are_dropped_and_counted() {
     let mut cluster = cluster_with_data().await;
-    // In a dead node's place, the test hears what its peers really say.
+    // Bind the address of a killed node to capture real gossip datagrams.
     let place = cluster.node(3).peer_address();
     cluster.node_mut(3).kill();
     let ear = UdpSocket::bind(place).unwrap();
@@ -128,14 +128,14 @@ async fn true_datagrams_that_are_truncated_changed_or_replayed_are_dropped_and_c
                 ear.send_to(original, target).unwrap();
                 sent += 3.0;
             }
-            // Faster than a node reads, the kernel would drop them and prove nothing.
+            // Pace the datagrams. Otherwise the kernel drops them before the node reads them.
             if cut % 8 == 0 {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         }
     }
     cluster
-        .eventually("most of them arrived and were dropped", async |cluster| {
+        .eventually("most datagrams arrived and were dropped", async |cluster| {
             dropped(cluster.node(1)) + dropped(cluster.node(2)) > before + sent / 2.0
         })
         .await;
@@ -146,7 +146,7 @@ async fn true_datagrams_that_are_truncated_changed_or_replayed_are_dropped_and_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_without_the_key_gets_nothing_from_the_peer_port() {
+async fn the_peer_port_rejects_calls_without_the_cluster_key() {
     let mut cluster = cluster_with_data().await;
     let address = format!("http://{}", cluster.node(1).peer_address());
     let channel = tonic::transport::Endpoint::from_shared(address).unwrap().connect().await.unwrap();
@@ -166,16 +166,16 @@ async fn a_stranger_without_the_key_gets_nothing_from_the_peer_port() {
 }
 
 async fn refused(client: &Client, request: PutRequest) -> Error {
-    client.put(request).await.expect_err("a request that makes no sense is refused")
+    client.put(request).await.expect_err("an invalid request is refused")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sizes_beyond_a_limit_are_refused_and_sizes_at_it_are_not() {
+async fn sizes_at_a_limit_are_accepted_and_larger_ones_are_refused() {
     let mut cluster = cluster_with_data().await;
     let client = cluster.node(1).client();
     for (key_bytes, value_bytes) in [(4 << 10, 1), (1, 4 << 20), (4 << 10, 4 << 20)] {
         let put = put_request(key("", vec![b'k'; key_bytes]), vec![b'v'; value_bytes]);
-        client.put(put).await.expect("what is as large as allowed is taken");
+        client.put(put).await.expect("the maximum size is accepted");
     }
     for (key_bytes, value_bytes) in [((4 << 10) + 1, 1), (1, (4 << 20) + 1), (1, 40 << 20)] {
         let failure = refused(&client, put_request(key("", vec![b'k'; key_bytes]), vec![b'v'; value_bytes])).await;
@@ -195,13 +195,13 @@ async fn sizes_beyond_a_limit_are_refused_and_sizes_at_it_are_not() {
         let request = BatchRequest { items: (0..count).map(|i| item(size, i)).collect(), options: None };
         match client.batch(request).await {
             Ok(BatchResponse { results, .. }) => {
-                assert!(fine, "{count} items of {size} bytes were taken");
+                assert!(fine, "{count} items of {size} bytes were accepted");
                 let good = |r: &&_| matches!(r, mks_proto::v1::BatchResult { result: Some(ItemResult::Written(_)) });
                 assert_eq!(results.iter().filter(good).count(), count, "{:?}", results.first());
             }
             Err(failure) => {
                 assert!(!fine, "{count} items of {size} bytes: {failure:?}");
-                // A message beyond what any request may be is not even read.
+                // The node does not even read a message above the size limit for requests.
                 let typed = matches!(failure.code(), Some(Code::ResourceExhausted | Code::OutOfRange));
                 assert!(typed, "{count} items of {size} bytes: {failure:?}");
             }
@@ -211,7 +211,7 @@ async fn sizes_beyond_a_limit_are_refused_and_sizes_at_it_are_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_contradict_themselves_are_refused() {
+async fn invalid_requests_are_refused_and_counted() {
     let mut cluster = cluster_with_data().await;
     let client = cluster.node(1).client();
     let with = |change: &dyn Fn(&mut PutRequest)| {
@@ -230,15 +230,15 @@ async fn requests_that_contradict_themselves_are_refused() {
     for (what, request) in wrong {
         let failure = refused(&client, request).await;
         assert_eq!((failure.code(), failure.reason()), (Some(Code::InvalidArgument), "INVALID"), "{what}: {failure:?}");
-        assert!(!failure.to_string().is_empty(), "{what}: people are told");
+        assert!(!failure.to_string().is_empty(), "{what}: the error has a message");
     }
     let failure = client.get(GetRequest::default()).await.unwrap_err();
     assert_eq!(failure.reason(), "INVALID", "{failure:?}");
-    // A gRPC deadline that is over when the request arrives.
+    // A gRPC deadline that has expired when the request arrives.
     let mut late = tonic::Request::new(get_request(key("", "kept")));
     late.metadata_mut().insert("grpc-timeout", "0n".parse().unwrap());
     let channel = connect(&client.addresses()[0], client.credentials()).await.unwrap();
-    let status = kv_client(channel).get(late).await.expect_err("no time, no answer");
+    let status = kv_client(channel).get(late).await.expect_err("an expired request fails");
     assert!(matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled), "{status:?}");
 
     let counted = metric_sum(&cluster.node(1).metrics(), "mks_malformed_inputs_total", &["surface=\"grpc\""]);

@@ -18,8 +18,8 @@ fn is_empty(directory: &Path) -> bool {
 }
 
 #[test]
-fn other_stores_get_the_same_load_and_leave_nothing_behind() {
-    if !is_installed("other_stores_get_the_same_load_and_leave_nothing_behind") {
+fn other_stores_get_the_same_load_and_are_cleaned_up() {
+    if !is_installed("other_stores_get_the_same_load_and_are_cleaned_up") {
         return;
     }
     let cluster = Cluster::of(1);
@@ -74,14 +74,14 @@ fn a_benchmark_that_is_stopped_stops_the_other_store() {
 }
 
 #[test]
-fn a_store_that_is_not_installed_is_named_before_anything_is_measured() {
+fn a_missing_store_is_reported_before_the_benchmark_starts() {
     let binary = mks_binary();
     let output = run("env", &["PATH=/nowhere", binary.to_str().unwrap(), "bench", "--against", "etcd"], b"");
     assert!(output.status != 0 && output.stderr.contains("in the package etcd-server"), "{output:?}");
 }
 
 #[test]
-fn a_directory_without_a_use_is_refused() {
+fn engine_dir_is_refused_without_the_limits_flag() {
     let output = mks_patiently(&["bench", "--engine-dir", "/tmp"]);
     assert!(output.status == 2 && output.stderr.contains("--limits"), "{output:?}");
 }

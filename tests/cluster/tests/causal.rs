@@ -1,4 +1,4 @@
-//! Concurrent writes of a causal keyspace: nothing is lost before somebody who has seen it takes its place.
+//! Concurrent writes to a causal keyspace: a sibling stays until a write that has seen it supersedes it.
 
 use bytes::Bytes;
 use mks_client::{Client, delete_request, get_request, key, put_request};
@@ -38,7 +38,7 @@ async fn carts(cluster: &Cluster) -> [Client; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn siblings_are_shown_on_every_node_until_a_write_that_saw_them_takes_their_place() {
+async fn every_node_returns_siblings_until_a_write_with_their_context_supersedes_them() {
     let cluster = Cluster::of(3);
     let [one, two, three] = carts(&cluster).await;
     let nothing = Bytes::new();
@@ -48,12 +48,12 @@ async fn siblings_are_shown_on_every_node_until_a_write_that_saw_them_takes_thei
         assert_eq!(read(client).await.0, set(&["milk", "eggs"]));
     }
     let (_, both) = read(&three).await;
-    // It knows its own write and not the other one.
+    // The context of the first write covers "milk", but not "eggs".
     write(&one, "milk, bread", &milk.context).await;
     assert_eq!(read(&two).await.0, set(&["milk, bread", "eggs"]));
     write(&three, "milk, eggs", &both).await;
     let (seen, all) = read(&one).await;
-    assert_eq!(seen, set(&["milk, bread", "milk, eggs"]), "the bread came after that read");
+    assert_eq!(seen, set(&["milk, bread", "milk, eggs"]), "the context did not cover the bread");
     write(&two, "milk, eggs, bread", &all).await;
     for client in [&one, &two, &three] {
         assert_eq!(read(client).await.0, set(&["milk, eggs, bread"]));
@@ -61,7 +61,7 @@ async fn siblings_are_shown_on_every_node_until_a_write_that_saw_them_takes_thei
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_superseded_while_a_node_was_dead_does_not_come_back_with_it() {
+async fn a_restarted_node_does_not_resurrect_superseded_siblings() {
     let mut cluster = Cluster::of(3);
     let [one, two, _] = carts(&cluster).await;
     write(&one, "milk", &Bytes::new()).await;
@@ -75,7 +75,7 @@ async fn what_was_superseded_while_a_node_was_dead_does_not_come_back_with_it() 
     for client in [&one, &two, &three] {
         assert_eq!(read(client).await.0, set(&["both"]));
     }
-    // A second life of the node names its writes anew.
+    // The restarted node allocates dots in a new incarnation.
     write(&three, "more", &Bytes::new()).await;
     let (seen, context) = read(&one).await;
     assert_eq!(seen, set(&["both", "more"]));
@@ -92,7 +92,7 @@ async fn siblings_are_bounded_and_the_error_says_what_to_do() {
     for number in 0..=64 {
         refused = one.put(put(&format!("write {number}"), &Bytes::new())).await.err();
     }
-    let refused = refused.expect("the 65th is one too many");
+    let refused = refused.expect("the 65th sibling is refused");
     assert_eq!((refused.code(), refused.reason()), (Some(Code::ResourceExhausted), "TOO_MANY_SIBLINGS"), "{refused:?}");
     let (seen, context) = read(&two).await;
     assert_eq!(seen.len(), 64);
@@ -101,7 +101,7 @@ async fn siblings_are_bounded_and_the_error_says_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_shows_siblings_and_settles_them() {
+async fn the_command_line_shows_and_resolves_siblings() {
     let cluster = Cluster::of(3);
     carts(&cluster).await;
     let addresses = cluster.addresses();

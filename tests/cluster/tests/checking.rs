@@ -1,12 +1,12 @@
-//! Storage adapters on an author's machine: started with options and secrets as a node would, checked and measured.
+//! `mks plugin check` and `mks plugin bench` for storage adapters, with options and secrets as on a node.
 
 use crate::plugins::json;
 use crate::plugins_life::{Built, built};
 use mks_tests_cluster::{mks, skipped};
 use tempfile::TempDir;
 
-/// An adapter that puts a tag behind each value, made with the secret `key`: a sum, good enough for a test only. The
-/// option `flaw` lets it break a law.
+/// The source of an adapter that appends a tag to each value. The tag is a checksum keyed with the secret `key`, and is
+/// good enough only for tests. The option `flaw` makes the adapter break a law.
 pub(crate) const SEALED: &str = r#"
 use mks_guest_sdk::adapter::{Config, OptionDoc, Refusal};
 use mks_guest_sdk::value_adapter::{Row, Secrets, Started, Unreadable, ValueAdapter};
@@ -54,7 +54,8 @@ impl ValueAdapter for Plugin {
 mks_guest_sdk::export_value_adapter!(Plugin);
 "#;
 
-/// The components, and the flag that gives an adapter the secret `key`, for as long as the directory is there.
+/// Returns the built components, a temporary directory with a key file, and the flag that passes that file as the
+/// secret `key`.
 fn with_key() -> Result<(&'static Built, TempDir, String), String> {
     let built = built()?;
     let home = tempfile::tempdir().unwrap();
@@ -65,10 +66,10 @@ fn with_key() -> Result<(&'static Built, TempDir, String), String> {
 }
 
 #[test]
-fn an_adapter_is_checked_and_measured_with_the_secret_that_it_needs_and_refused_without() {
+fn checking_and_benchmarking_an_adapter_needs_its_secret() {
     let (built, _home, secret) = match with_key() {
         Ok(ready) => ready,
-        Err(reason) => return skipped("an_adapter_is_checked_and_measured_with_the_secret", &reason),
+        Err(reason) => return skipped("checking_and_benchmarking_an_adapter_needs_its_secret", &reason),
     };
     let sealed = built.sealed.to_str().unwrap();
     for command in ["check", "bench"] {
@@ -91,10 +92,10 @@ fn an_adapter_is_checked_and_measured_with_the_secret_that_it_needs_and_refused_
 }
 
 #[test]
-fn an_adapter_that_loses_bytes_or_lets_others_write_is_shown_with_what_it_was_given() {
+fn the_check_finds_an_adapter_that_loses_bytes_or_accepts_forged_values() {
     let (built, _home, secret) = match with_key() {
         Ok(ready) => ready,
-        Err(reason) => return skipped("an_adapter_that_loses_bytes_or_lets_others_write_is_shown", &reason),
+        Err(reason) => return skipped("the_check_finds_an_adapter_that_loses_bytes_or_accepts_forged_values", &reason),
     };
     let sealed = built.sealed.to_str().unwrap();
     for (flaw, law) in [("loses", "value"), ("open", "seal")] {
@@ -112,16 +113,16 @@ fn an_adapter_that_loses_bytes_or_lets_others_write_is_shown_with_what_it_was_gi
         assert_eq!(
             (again.status, &json(&again)["laws"]["law"]),
             (1, &law.into()),
-            "the seed shows it again: {again:?}"
+            "the seed reproduces the failure: {again:?}"
         );
     }
 }
 
 #[test]
-fn options_reach_what_has_them_and_nothing_else() {
+fn only_options_that_a_plugin_declares_are_accepted() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("options_reach_what_has_them_and_nothing_else", &reason),
+        Err(reason) => return skipped("only_options_that_a_plugin_declares_are_accepted", &reason),
     };
     let check = |component: &std::path::Path, option: &str| {
         mks(&["plugin", "check", component.to_str().unwrap(), "--option", option, "--json"])

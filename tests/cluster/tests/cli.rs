@@ -1,4 +1,4 @@
-//! The `mks` command line against real nodes: what scripts rely on.
+//! The behaviour of the `mks` command line that scripts rely on, tested against real nodes.
 
 use mks_tests_cluster::{Cluster, mks_at, mks_binary, mks_json, run};
 use serde_json::Value;
@@ -10,7 +10,7 @@ const TIMEOUT: i32 = 4;
 const UNREACHABLE: i32 = 5;
 
 #[test]
-fn exit_codes_tell_scripts_what_happened() {
+fn exit_codes_distinguish_the_outcomes() {
     let mut cluster = Cluster::of(3);
     let address = cluster.node(1).client_address().to_string();
     assert_eq!(mks_at(&address, &["put", "k", "v"]).status, 0);
@@ -19,7 +19,7 @@ fn exit_codes_tell_scripts_what_happened() {
     assert_eq!(mks_at(&address, &["get", "absent"]).status, NOT_FOUND);
     assert_eq!(mks_at(&address, &["del", "k"]).status, 0);
     assert_eq!(mks_at(&address, &["get", "k"]).status, NOT_FOUND);
-    assert_eq!(mks_at(&address, &["del", "absent"]).status, 0, "removing what is absent is fine");
+    assert_eq!(mks_at(&address, &["del", "absent"]).status, 0, "deleting an absent key succeeds");
     assert_eq!(mks_at(&address, &["put", "k"]).status, USAGE);
     assert_eq!(mks_at(&address, &["get", "k", "--keyspace", "no-such"]).status, REFUSED);
     assert_eq!(mks_at(&address, &["put", "k", "v", "--w", "4"]).status, REFUSED);
@@ -27,23 +27,23 @@ fn exit_codes_tell_scripts_what_happened() {
     cluster.node_mut(3).kill();
     let late = mks_at(&address, &["put", "k", "v", "--w", "3", "--deadline", "1s"]);
     assert_eq!(late.status, TIMEOUT, "{late:?}");
-    assert!(late.stderr.contains("2 of 3 owners"), "it says how many owners hold it: {}", late.stderr);
+    assert!(late.stderr.contains("2 of 3 owners"), "the error counts the acknowledgements: {}", late.stderr);
     let dead = cluster.node(3).client_address().to_string();
     let unreachable = mks_at(&dead, &["get", "k"]);
     assert_eq!(unreachable.status, UNREACHABLE, "{unreachable:?}");
-    assert!(unreachable.stderr.contains(&dead), "it says whom it tried: {}", unreachable.stderr);
-    // With several addresses the dead one is passed over.
+    assert!(unreachable.stderr.contains(&dead), "the error names the address: {}", unreachable.stderr);
+    // With several addresses, the client skips the dead node.
     assert_eq!(mks_at(&format!("{dead},{address}"), &["put", "k", "again"]).status, 0);
 }
 
 #[test]
-fn tables_are_for_people_and_json_is_for_scripts() {
+fn output_is_a_table_by_default_and_json_on_request() {
     let cluster = Cluster::of(3);
     let addresses = cluster.addresses();
     for command in [vec!["status"], vec!["ring"], vec!["keyspace", "list"]] {
         let people = mks_at(&addresses, &command);
         assert_eq!(people.status, 0, "{command:?}: {people:?}");
-        assert!(serde_json::from_slice::<Value>(&people.stdout).is_err(), "{command:?} for people is no JSON");
+        assert!(serde_json::from_slice::<Value>(&people.stdout).is_err(), "{command:?} prints no JSON by default");
         assert!(!mks_json(&addresses, &command).is_null(), "{command:?}");
     }
     let status = mks_at(&addresses, &["status"]).text();
@@ -80,11 +80,11 @@ fn a_batch_comes_from_a_file_or_from_standard_input() {
 
     let nonsense = run(mks_binary(), &["--addr", &addresses, "batch"], b"{\"put\": \"b2\"}\n");
     assert_ne!(nonsense.status, 0, "a put without a value is refused");
-    assert_eq!(mks_at(&addresses, &["get", "b2"]).text(), "value 2", "and changes nothing");
+    assert_eq!(mks_at(&addresses, &["get", "b2"]).text(), "value 2", "the refused put changes nothing");
 }
 
 #[test]
-fn keyspaces_are_made_and_changed_by_hand() {
+fn keyspaces_are_created_altered_and_listed() {
     let cluster = Cluster::of(3);
     let addresses = cluster.addresses();
     let made = mks_at(&addresses, &["keyspace", "create", "seats", "--resolver", "first-write-wins"]);
@@ -100,7 +100,7 @@ fn keyspaces_are_made_and_changed_by_hand() {
 }
 
 #[test]
-fn a_terminal_obeys_no_key_and_no_value_and_a_pipe_gets_the_bytes() {
+fn control_characters_are_escaped_for_a_terminal_but_not_for_a_pipe() {
     const HOSTILE: &str = "\u{1b}]0;title\u{7}\u{9b}2J";
     let cluster = Cluster::of(1);
     let at = cluster.addresses();

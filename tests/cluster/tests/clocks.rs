@@ -1,10 +1,10 @@
-//! Clocks are wrong. Stamps order writes all the same, and a clock that is too wrong is found out.
+//! Clock skew: timestamps still order writes, and a clock with too much skew is detected.
 
 use mks_client::{delete_request, key};
 use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Stamps count Unix milliseconds in their upper 48 bits.
+/// A timestamp has Unix milliseconds in its upper 48 bits.
 fn milliseconds(written: u64) -> u64 {
     written >> 16
 }
@@ -14,9 +14,9 @@ fn now_ms() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stamps_of_one_key_rise_whichever_clock_makes_them() {
+async fn timestamps_of_a_key_increase_despite_clock_skew() {
     let mut cluster = Cluster::empty();
-    // As far off as is allowed between any two, with room for the time that a frame is under way.
+    // The largest allowed skew between two nodes, minus a margin for network delay.
     for (id, offset) in [(1, "0"), (2, "200"), (3, "-200")] {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
         let node = cluster.add(id, &setup);
@@ -27,27 +27,28 @@ async fn stamps_of_one_key_rise_whichever_clock_makes_them() {
 
     let mut last = 0;
     for number in 0..60_u64 {
-        // Fast, slow, fast, right: a wall clock alone would lose the write after each step back.
+        // Alternate between the fast, slow and correct clocks. With wall clocks alone, each step back would lose a
+        // write.
         let id = [2, 3, 2, 1][number as usize % 4];
         let value = format!("value {number}");
         let written = cluster.node(id).client().put_text("contended", &value).await.unwrap().written;
-        assert!(written > last, "put {number} through node {id} is stamped {written}, the one before {last}");
+        assert!(written > last, "put {number} through node {id} has timestamp {written}, after {last}");
         last = written;
         let found = cluster.node(1 + number % 3).client().get_text("contended").await.unwrap();
         assert_eq!(found, Some(value), "the latest put wins");
     }
 
-    // A clock that is set back while its node is down does not take stamps back either.
+    // Timestamps also increase if a clock is set back while its node is down.
     cluster.node_mut(2).terminate();
     cluster.node_mut(2).set_arguments(&["--test-clock-offset-ms=-200"]);
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     let written = cluster.node(2).client().put_text("contended", "after").await.unwrap().written;
-    assert!(written > last, "stamped {written} after {last}");
+    assert!(written > last, "timestamp {written} after {last}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_clock_is_too_far_off_is_flagged_and_spoils_nothing() {
+async fn a_node_with_too_much_clock_skew_is_flagged_and_its_writes_fail() {
     for offset in ["10000", "-10000"] {
         let mut cluster = Cluster::of(3);
         cluster.node(1).client().put_text("k", "before").await.unwrap();
@@ -55,10 +56,10 @@ async fn a_node_whose_clock_is_too_far_off_is_flagged_and_spoils_nothing() {
         cluster.node_mut(3).set_arguments(&[&format!("--test-clock-offset-ms={offset}")]);
         cluster.node_mut(3).start();
 
-        // Before it has heard both of the others, node 3 can't know that it is the one that is off.
+        // Node 3 needs messages from both other nodes to detect that its own clock is the wrong one.
         for (id, others) in [(1, 1), (3, 2)] {
             cluster
-                .eventually("a sane node and the other one say that the clock is off", async |cluster| {
+                .eventually("a correct node and the skewed node warn about the clock", async |cluster| {
                     let status = cluster.node(id).client().status().await;
                     let about =
                         |warnings: &[String]| warnings.iter().filter(|text| text.contains("the clock of")).count();
@@ -66,19 +67,19 @@ async fn a_node_whose_clock_is_too_far_off_is_flagged_and_spoils_nothing() {
                 })
                 .await;
         }
-        // Its own writes are refused: no stamp from its future or past gets a quorum.
+        // Writes through node 3 fail, because a skewed timestamp gets no quorum.
         let outcome = cluster.node(3).client().put_text("k", "from another time").await;
         assert!(outcome.is_err(), "a node that is {offset} ms off wrote with {outcome:?}");
 
         let written = cluster.node(1).client().put_text("k", "after").await.unwrap().written;
         let drift = milliseconds(written).abs_diff(now_ms());
-        assert!(drift < 5_000, "the bad clock dragged a stamp {drift} ms away");
+        assert!(drift < 5_000, "the skewed clock shifted a timestamp by {drift} ms");
         assert_eq!(cluster.node(2).client().get_text("k").await.unwrap().as_deref(), Some("after"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writes_go_on_after_all_clocks_were_two_hours_ahead() {
+async fn writes_succeed_after_all_clocks_are_set_back_by_two_hours() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
@@ -102,7 +103,7 @@ async fn writes_go_on_after_all_clocks_were_two_hours_ahead() {
     for id in 1..=3 {
         let value = format!("right {id}");
         let written = cluster.node(id).client().put_text("k", &value).await.unwrap().written;
-        assert!(written > last, "stamped {written} after {last}");
+        assert!(written > last, "timestamp {written} after {last}");
         last = written;
         assert_eq!(cluster.node(1 + id % 3).client().get_text("k").await.unwrap(), Some(value));
     }

@@ -1,15 +1,15 @@
-//! A config that is wrong refuses to start, with the place and the reason; nothing is left behind.
+//! A node with an invalid config refuses to start, reports the location and the reason, and creates no files.
 
 use mks_tests_cluster::{Cluster, NodeSetup};
 
 #[test]
-fn a_wrong_setting_is_refused_with_the_place_and_the_reason() {
+fn an_unknown_setting_is_refused_with_its_line_and_name() {
     let cluster = Cluster::empty();
     let mut node = cluster.stranger(1, "mistaken", &NodeSetup::founder(1));
     node.configure("[node]\nid = 1\nidd = 2");
     let log = node.start_refused();
     assert!(log.contains("mks.toml:3") && log.contains("idd"), "the message names the line and the setting:\n{log}");
-    assert!(!node.data_dir().exists(), "nothing is made");
+    assert!(!node.data_dir().exists(), "no data directory is created");
 }
 
 #[test]
@@ -30,9 +30,9 @@ fn a_key_that_others_could_read_is_refused() {
 }
 
 #[test]
-fn a_port_in_use_is_refused_by_name() {
+fn a_port_in_use_is_refused_with_its_address() {
     let cluster = Cluster::of(1);
-    // Other directory and id, same ports.
+    // A second node with its own directory and id, but with the client address of node 1.
     let mut second = cluster.stranger(9, "second", &NodeSetup::founder(1));
     let taken = cluster.node(1).client_address().to_string();
     second.set_arguments(&["--set", &format!("listen.client={taken}")]);
@@ -41,7 +41,7 @@ fn a_port_in_use_is_refused_by_name() {
 }
 
 #[test]
-fn another_cluster_key_is_no_way_in() {
+fn a_node_with_another_cluster_key_cannot_join() {
     use std::os::unix::fs::PermissionsExt as _;
     let mut cluster = Cluster::of(1);
     let key = cluster.path("other.key");
@@ -52,7 +52,7 @@ fn another_cluster_key_is_no_way_in() {
     stranger.start();
     let begun = std::time::Instant::now();
     while !stranger.log().contains("key") {
-        assert!(begun.elapsed().as_secs() < 60, "it does not say what may be wrong:\n{}", stranger.log());
+        assert!(begun.elapsed().as_secs() < 60, "the log does not mention the key:\n{}", stranger.log());
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     assert!(!stranger.is_ready(), "a node with another key serves no client");

@@ -1,5 +1,5 @@
-//! Code that goes wrong on a running cluster is stopped, named and put aside, and clients of other keyspaces notice
-//! nothing.
+//! Fault isolation: a failing plugin is stopped, reported and quarantined, and clients of other keyspaces are not
+//! affected.
 
 use crate::plugins_life::{WAYS, ask, built, done, install, refusal, settled_by, shown, versions};
 use mks_client::{Channel, Client, Retry, key, put_request};
@@ -8,28 +8,28 @@ use mks_proto::v1::{Durability, InstallPluginRequest};
 use mks_tests_cluster::{Cluster, Load, TextClient as _, skipped};
 use std::time::Duration;
 
-/// What a client sends who says that it were little, MiB.
+/// The real size of an upload that declares only 1,000 bytes, in MiB.
 const FLOOD_MIB: usize = 200;
-/// What 99 of 100 requests of others may take. Far more than they do, as other tests and compilers run beside: this
-/// only catches a node that stands still. What clients really notice is measured by `plugin_figures`.
+/// Limit on the p99 latency of the background load. It is generous because other tests and compilers run at the same
+/// time, so it catches only a stalled node. The module `plugin_costs` measures the real effect.
 const P99_MAX: Duration = Duration::from_secs(2);
 
-/// Clients of another keyspace, who ask the next node when one is away.
+/// Starts a background load with failover on the keyspace "default".
 pub(crate) fn others(cluster: &Cluster) -> Load {
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     Load::start_stubborn(&clients, 2, Durability::Os)
 }
 
-/// Nothing of what they asked failed or is lost, and nobody held them up.
+/// Stops the background load, and asserts that no request failed, no write was lost, and the p99 is within its limit.
 pub(crate) async fn unnoticed(others: Load, client: &Client) {
     let report = others.stop().await;
     report.assert_unnoticed(client).await;
     let p99 = report.p99();
-    assert!(p99 < P99_MAX, "their p99 was {p99:?} of {} requests", report.times.len());
+    assert!(p99 < P99_MAX, "the p99 was {p99:?} over {} requests", report.times.len());
 }
 
-/// Lets a resolver go wrong in the keyspace "docs" until the whole cluster has put it aside. Whatever it does, both
-/// versions of each key stay.
+/// Triggers resolver failures in the keyspace "docs" until all nodes have quarantined the plugin. Asserts that both
+/// versions of each key are kept.
 pub(crate) async fn provoke(cluster: &Cluster, plugin: &str, bytes: usize) {
     let mut number = 0;
     let put_aside = async |cluster: &Cluster| {
@@ -39,13 +39,13 @@ pub(crate) async fn provoke(cluster: &Cluster, plugin: &str, bytes: usize) {
             let put = put_request(key("docs", name.clone()), value);
             cluster.node(id).client().put(put).await.unwrap();
         }
-        assert_eq!(versions(cluster, 3, "docs", &name).await, 2, "a failure decides nothing");
+        assert_eq!(versions(cluster, 3, "docs", &name).await, 2, "a failure keeps both versions");
         (1..=3).all(|id| shown(cluster, id, plugin).is_some_and(|shown| shown["quarantine"].is_object()))
     };
-    cluster.eventually(&format!("{plugin} is put aside after values of {bytes} bytes"), put_aside).await;
+    cluster.eventually(&format!("{plugin} is quarantined after values of {bytes} bytes"), put_aside).await;
 }
 
-/// How many entries of the log have put a plugin into quarantine.
+/// The number of epoch log entries that quarantined a plugin.
 fn quarantines(cluster: &Cluster) -> u64 {
     let told = done(&ask(cluster, 2, &["epoch"]));
     let events = told["events"].as_array().unwrap().iter();
@@ -54,10 +54,10 @@ fn quarantines(cluster: &Cluster) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_resolver_that_hangs_hoards_recurses_or_names_no_version_is_put_aside_and_nobody_else_notices() {
+async fn a_failing_resolver_is_quarantined_without_affecting_other_clients() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_resolver_that_hangs_hoards_recurses_or_names_no_version", &reason),
+        Err(reason) => return skipped("a_failing_resolver_is_quarantined_without_affecting_other_clients", &reason),
     };
     let cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -74,7 +74,7 @@ async fn a_resolver_that_hangs_hoards_recurses_or_names_no_version_is_put_aside_
         done(&ask(&cluster, 2, &["plugin", "alter", "wild", "--release"]));
     }
 
-    // Who gets the keyspace next finds everything.
+    // The next resolver of the keyspace still finds all versions.
     done(&ask(&cluster, 1, &["keyspace", "alter", "docs", "--resolver", "biggest"]));
     settled_by(&cluster, "docs", "biggest@0.1.0").await;
     for (bytes, ..) in WAYS {
@@ -85,7 +85,7 @@ async fn a_resolver_that_hangs_hoards_recurses_or_names_no_version_is_put_aside_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_asks_for_more_than_its_contract_gives_or_is_larger_than_it_says_is_refused_and_nobody_notices() {
+async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refused() {
     let cluster = Cluster::of(3);
     let others = others(&cluster);
     let contract =
@@ -115,7 +115,7 @@ async fn what_asks_for_more_than_its_contract_gives_or_is_larger_than_it_says_is
     let refused = client.admin(Retry::Write, install).await.map(drop).unwrap_err();
     assert_eq!(refused.reason(), "TOO_LARGE", "{refused:?}");
     let grown = resident().await.saturating_sub(before) >> 20;
-    assert!(grown < FLOOD_MIB as u64 / 2, "the node took {grown} MiB of it into its memory");
+    assert!(grown < FLOOD_MIB as u64 / 2, "the node buffered {grown} MiB of the upload");
     for id in 1..=3 {
         assert_eq!(done(&ask(&cluster, id, &["plugin", "list"]))["plugins"].as_array().map(Vec::len), Some(0));
     }

@@ -1,4 +1,4 @@
-//! A keyspace gets another number of copies, while clients read and write what must not get lost.
+//! Changing the replication factor (N) of a keyspace under load loses no write.
 
 use mks_client::Client;
 use mks_tests_cluster::{Cluster, Contest, Output, mks_patiently};
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 const KEYS: u64 = 60;
 
-/// `mks ARGUMENTS` through node 1, to its end, away from the test's own tasks.
+/// Runs `mks ARGUMENTS` through node 1, on a blocking thread.
 async fn done(cluster: &Cluster, arguments: &[&str]) -> Output {
     let address = cluster.node(1).client_address().to_string();
     let arguments: Vec<String> = ["--addr", &address].iter().chain(arguments).map(ToString::to_string).collect();
     let run = move || mks_patiently(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    tokio::task::spawn_blocking(run).await.expect("it does not panic")
+    tokio::task::spawn_blocking(run).await.expect("the command does not panic")
 }
 
 async fn alter(cluster: &Cluster, n: &str) {
@@ -20,16 +20,16 @@ async fn alter(cluster: &Cluster, n: &str) {
     assert_eq!(output.status, 0, "{output:?}");
 }
 
-/// What `mks --json ARGUMENTS` says; nothing, if it fails.
+/// The output of `mks --json ARGUMENTS`, or null if the command fails.
 async fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
     let output = done(cluster, &[&["--json"], arguments].concat()).await;
     serde_json::from_slice(&output.stdout).unwrap_or_default()
 }
 
-/// Until the keyspace has so many copies. Who had one more keeps it for a while.
+/// Waits until the keyspace has `n` replicas and all moves are complete. Former owners keep their data for a while.
 async fn made(cluster: &Cluster, n: u64) {
     cluster
-        .eventually("the copies are made", async |cluster| {
+        .eventually("the replication factor has changed", async |cluster| {
             let keyspace = &json(cluster, &["keyspace", "list"]).await[0];
             let moves = json(cluster, &["moves"]).await;
             (&keyspace["n"], &keyspace["next"]) == (&n.into(), &Value::Null)
@@ -40,7 +40,7 @@ async fn made(cluster: &Cluster, n: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_copies_in_place_of_three_and_back_under_load_and_no_write_is_lost() {
+async fn changing_n_from_three_to_two_and_back_under_load_loses_no_write() {
     let mut cluster = Cluster::of(3);
     let clients: Vec<Client> = (1..=2).map(|id| cluster.node(id).client()).collect();
     let contest = Contest::start(&clients, 2, KEYS);
@@ -55,7 +55,7 @@ async fn two_copies_in_place_of_three_and_back_under_load_and_no_write_is_lost()
         contest.writes(50).await;
     }
     let history = contest.stop().await;
-    assert!(history.acknowledged() > 100, "only {} writes: that proves nothing", history.acknowledged());
+    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     history.assert_settled(&cluster, &owners).await;
     let told = done(&cluster, &["epoch"]).await.text();
@@ -63,7 +63,7 @@ async fn two_copies_in_place_of_three_and_back_under_load_and_no_write_is_lost()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_that_there_can_never_be_are_refused_with_the_reason() {
+async fn an_impossible_replication_factor_is_refused_with_the_reason() {
     let cluster = Cluster::of(3);
     for (arguments, why) in [
         (&["--n", "4"][..], "3 members own data"),
@@ -79,7 +79,7 @@ async fn copies_that_there_can_never_be_are_refused_with_the_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_number_of_copies_is_looked_at_first_and_waited_for() {
+async fn a_change_of_n_can_be_planned_and_waited_for() {
     let cluster = Cluster::of(3);
     let alter = ["keyspace", "alter", "default", "--n", "2"];
     let planned = json(&cluster, &[&alter[..], &["--plan"]].concat()).await;

@@ -1,4 +1,4 @@
-//! Data types: operations through all nodes at once count once each, whatever dies meanwhile.
+//! Data types (CRDTs): concurrent operations through all nodes are applied exactly once, even when nodes are killed.
 
 use mks_client::{Channel, Client, Error, Retry, delete_request, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::Code;
 
-/// Of operations.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// Without an id if that is 0.
+/// Applies an operation with the request id `id`, or without a request id if `id` is 0.
 async fn apply_as(client: &Client, keyspace: &str, operation: &str, id: u128) -> Result<ApplyResponse, Error> {
     let request_id = if id == 0 { Vec::new() } else { id.to_be_bytes().to_vec() };
     let options = WriteOptions {
@@ -22,7 +21,7 @@ async fn apply_as(client: &Client, keyspace: &str, operation: &str, id: u128) ->
     };
     let request =
         ApplyRequest { key: Some(key(keyspace, "k")), operation: operation.to_owned().into(), options: Some(options) };
-    // `Client::apply` would give an id to a request that has none, and ask again where the outcome is unknown.
+    // `Client::apply` would add a missing request id, and retry if the outcome is unknown.
     let ask = |mut kv: KvClient<Channel>| {
         let request = request.clone();
         async move { kv.apply(request).await }
@@ -34,7 +33,7 @@ async fn apply(client: &Client, keyspace: &str, operation: &str) -> Result<Apply
     apply_as(client, keyspace, operation, 0).await
 }
 
-/// The answer to a question, or "absent".
+/// The result of a query, or "absent".
 async fn view(client: &Client, keyspace: &str, question: &str) -> Result<String, Error> {
     let question = question.to_owned().into();
     let found = client.view(ViewRequest { key: Some(key(keyspace, "k")), question, options: None }).await?;
@@ -62,14 +61,14 @@ async fn knows(cluster: &Cluster, client: &Client, keyspace: &str) {
     cluster.eventually("the keyspace is known", async |_| !view(client, keyspace, "").await.is_err_and(unknown)).await;
 }
 
-/// What clients know of a counter.
+/// The number of additions that were acknowledged, and the number with an unknown outcome.
 #[derive(Default)]
 struct Count {
     acked: AtomicU64,
     unknown: AtomicU64,
 }
 
-/// Adds until nobody may any more. What has no outcome is asked once more under its id.
+/// Adds 1 to the counter `times` times. A failed addition is retried once with the same request id.
 async fn count(client: Client, count: &Count, seed: u128, times: u128) {
     for number in 1..=times {
         let id = seed << 32 | number;
@@ -86,7 +85,7 @@ async fn count(client: Client, count: &Count, seed: u128, times: u128) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_counter_equals_the_sum_of_its_acknowledged_additions_also_when_a_node_is_killed() {
+async fn a_counter_keeps_every_acknowledged_addition_when_a_node_is_killed() {
     let mut cluster = Cluster::of(3);
     let clients = keyspace(&cluster, "pn-counter").await;
     let known = Count::default();
@@ -103,7 +102,7 @@ async fn a_counter_equals_the_sum_of_its_acknowledged_additions_also_when_a_node
         assert_eq!(view(client, "pn-counter", "").await.unwrap(), sum, "nothing failed yet");
     }
     let (_, ()) = tokio::join!(work(2, 20), async {
-        // In the middle of it.
+        // Kill the node while additions are in flight.
         while known.acked.load(Ordering::Relaxed) < 80 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -119,7 +118,7 @@ async fn a_counter_equals_the_sum_of_its_acknowledged_additions_also_when_a_node
     }
 }
 
-/// All of them at the same time, on this task.
+/// Runs the futures concurrently on the current task.
 async fn futures_of<F: Future<Output = ()>>(futures: Vec<F>) {
     let mut futures: Vec<_> = futures.into_iter().map(Box::pin).collect();
     std::future::poll_fn(move |cx| {
@@ -130,7 +129,7 @@ async fn futures_of<F: Future<Output = ()>>(futures: Vec<F>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operation_that_is_sent_again_counts_once_through_an_owner_and_through_a_stranger() {
+async fn a_retried_operation_counts_once_through_owners_and_non_owners() {
     let cluster = Cluster::of(4);
     let client = cluster.node(1).client();
     keyspace(&cluster, "pn-counter").await;
@@ -147,13 +146,13 @@ async fn an_operation_that_is_sent_again_counts_once_through_an_owner_and_throug
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_set_keeps_what_nobody_removed_who_saw_it() {
+async fn a_set_keeps_every_element_that_was_not_removed() {
     let mut cluster = Cluster::of(3);
     let clients = keyspace(&cluster, "or-set").await;
     for (i, client) in clients.iter().enumerate() {
         apply(client, "or-set", &format!("add item {i}")).await.unwrap();
     }
-    // It was added elsewhere, and acknowledged: whoever removes it sees it.
+    // Another node acknowledged the addition, so the removal observes it.
     apply(&clients[2], "or-set", "remove item 0").await.unwrap();
     for client in &clients {
         assert_eq!(view(client, "or-set", "").await.unwrap(), r#"["item 1","item 2"]"#);
@@ -172,13 +171,13 @@ async fn a_set_keeps_what_nobody_removed_who_saw_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_does_not_fit_the_type_is_an_error_that_says_what_to_do() {
+async fn a_request_that_does_not_fit_the_data_type_is_refused_with_advice() {
     let cluster = Cluster::of(3);
     let clients = keyspace(&cluster, "max").await;
     let client = &clients[0];
     let refused = apply(client, "max", "add 3").await.unwrap_err();
     assert_eq!((refused.code(), refused.reason()), (Some(Code::InvalidArgument), "OPERATION_REFUSED"), "{refused:?}");
-    assert!(refused.to_string().contains("offer"), "it says what the type knows: {refused:?}");
+    assert!(refused.to_string().contains("offer"), "the error lists the valid operations: {refused:?}");
     assert_eq!(view(client, "max", "").await.unwrap(), "absent", "a refused operation leaves nothing");
     apply(client, "max", "offer 3").await.unwrap();
     let refused = view(client, "max", "how many").await.unwrap_err();
@@ -200,7 +199,7 @@ async fn what_does_not_fit_the_type_is_an_error_that_says_what_to_do() {
     };
     let unknown = client.create_keyspace(wrong("x", "no-such-type")).await.unwrap_err();
     assert_eq!(unknown.reason(), "UNKNOWN_RESOLVER", "{unknown:?}");
-    assert!(unknown.to_string().contains("or-set"), "it says which there are: {unknown:?}");
+    assert!(unknown.to_string().contains("or-set"), "the error lists the data types: {unknown:?}");
     let with_ttl = KeyspaceDefinition { ttl_ms: Some(5), ..wrong("x", "max") };
     assert_eq!(client.create_keyspace(with_ttl).await.unwrap_err().reason(), "INVALID");
     let both = KeyspaceDefinition { resolver: Some("lww".into()), ..wrong("x", "max") };
@@ -233,13 +232,13 @@ async fn counters_and_sets_have_commands_of_their_own() {
     assert_eq!(mks_at(&at, &[&["counter", "get", "page"][..], &hits].concat()).text(), "7\n");
     let refused = mks_at(&at, &[&["apply", "page", "halve"][..], &hits].concat());
     assert_eq!(refused.status, 1, "{refused:?}");
-    assert_eq!(mks_at(&at, &[&["view", "nobody"][..], &hits].concat()).status, 3);
+    assert_eq!(mks_at(&at, &[&["view", "absent"][..], &hits].concat()).status, 3);
 
     let tags = |words: &[&str]| json(&at, &[&["set"], words, &["--keyspace", "tags"]].concat());
     tags(&["add", "post", "red", "green", "dark blue"]);
     tags(&["rm", "post", "green"]);
     assert_eq!(tags(&["members", "post"])["members"], serde_json::json!(["dark blue", "red"]));
-    assert_eq!(tags(&["members", "nobody"])["members"], serde_json::json!([]));
+    assert_eq!(tags(&["members", "absent"])["members"], serde_json::json!([]));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A dropped keyspace is gone on every node, also on one that was away, and its name is held until then.
+//! A dropped keyspace is deleted on every node, including a node that was down. Its name stays reserved until then.
 
 use crate::plugins_life::{ask, done, refusal};
 use mks_client::{key, put_request};
@@ -20,12 +20,12 @@ fn records(cluster: &Cluster, id: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_keyspace_is_deleted_everywhere_and_nothing_of_it_returns_under_the_same_name() {
+async fn a_dropped_keyspace_is_deleted_everywhere_and_its_name_can_be_reused() {
     let mut cluster = Cluster::of(3);
     done(&ask(&cluster, 1, &["keyspace", "create", "trial", "--resolver", "keep-siblings"]));
     fill(&cluster, 2, "before").await;
     cluster.node(2).client().put_text("other", "stays").await.unwrap();
-    // The hints for this node are late when it returns.
+    // The hints for node 3 are obsolete by the time it returns.
     cluster.node_mut(3).kill();
     fill(&cluster, 1, "with hints").await;
 
@@ -57,7 +57,7 @@ async fn a_dropped_keyspace_is_deleted_everywhere_and_nothing_of_it_returns_unde
     assert!(again["id"].as_u64() > dropped["id"].as_u64(), "{again} after {dropped}");
     for id in 1..=3 {
         let empty = async |cluster: &Cluster| records(cluster, id) == 1;
-        cluster.eventually(&format!("node {id} holds no record of it"), empty).await;
+        cluster.eventually(&format!("node {id} has no record of the keyspace"), empty).await;
         assert_eq!(cluster.node(id).client().get_text_in("trial", "key 0").await.unwrap(), None);
         assert_eq!(cluster.node(id).client().get_text("other").await.unwrap().as_deref(), Some("stays"));
     }

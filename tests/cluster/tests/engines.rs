@@ -1,4 +1,4 @@
-//! Storage engines are opened through adapters, which are components too, and may differ from node to node.
+//! Storage engines: each node selects its own engine through an adapter plugin, and can migrate to another engine.
 
 use crate::kills::assert_sums_are_true;
 use mks_client::{Client, key, put_request};
@@ -35,7 +35,7 @@ async fn one_node_on_rocksdb_and_two_on_fjall_are_one_cluster() {
         let writer = cluster.node(1 + number % 3).client();
         writer.put_text(&format!("mixed-{number}"), &format!("value {number}")).await.unwrap();
     }
-    // Whichever node is down, the other two engines agree.
+    // With any one node down, the other two return every value.
     for down in 1..=3 {
         cluster.node_mut(down).kill();
         let reader = cluster.node(1 + down % 3).client();
@@ -62,12 +62,12 @@ async fn the_memory_engine_does_not_start_beside_data_that_it_would_hide() {
     assert_eq!(cluster.node(1).client().get_text("kept").await.unwrap(), Some("value".to_owned()));
 }
 
-/// Compares all that a node holds with the other owners, once all of them are in reach. Returns how many comparisons
-/// found no difference, and how many records were moved because of one.
+/// Runs `mks repair` on a node until it reaches all other owners. Returns the number of comparisons without a
+/// difference, and the number of records transferred.
 async fn repair(cluster: &Cluster, id: u64) -> (u64, u64) {
     let (mut clean, mut moved) = (0, 0);
     cluster
-        .eventually("a repair that asks everybody", async |_| {
+        .eventually("a repair reaches all owners", async |_| {
             let done = mks_repair(cluster.node(id));
             let count = |name: &str| done[name].as_u64().expect("a number");
             clean += count("clean");
@@ -78,7 +78,7 @@ async fn repair(cluster: &Cluster, id: u64) -> (u64, u64) {
     (clean, moved)
 }
 
-/// The node's config names another engine from now on; it has stopped, and serves again.
+/// Starts a stopped node with another engine in its config, and asserts that the node migrates its store.
 async fn assert_swapped(cluster: &mut Cluster, id: u64, setup: &NodeSetup, engine: &str) {
     cluster.reconfigure(id, &setup.clone().with_adapter(engine));
     cluster.node_mut(id).start();
@@ -90,12 +90,12 @@ async fn assert_swapped(cluster: &mut Cluster, id: u64, setup: &NodeSetup, engin
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_everything() {
-    if lacks_rocksdb("a_node_of_a_running_cluster_gets_another_engine") {
+async fn a_node_changes_its_engine_by_config_and_keeps_all_data() {
+    if lacks_rocksdb("a_node_changes_its_engine_by_config_and_keeps_all_data") {
         return;
     }
     const KEYS: u64 = 200;
-    // Nothing is compared unless the test says so, and nothing was missed: what the node holds is what it kept.
+    // No periodic anti-entropy runs and no write is missed, so all data on the node comes from the migration.
     let setup = |setup: NodeSetup| setup.with("[limits]\nsync_period_ms = 86400000");
     let mut cluster = Cluster::empty();
     cluster.add(1, &setup(NodeSetup::founder(3))).start();
@@ -113,10 +113,10 @@ async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_eve
     let (clean, moved) = repair(&cluster, 2).await;
     assert!(
         clean > 0 && moved == 0,
-        "the sums are as they were: {clean} comparisons without a difference, {moved} moved"
+        "the digests are unchanged: {clean} comparisons without a difference, {moved} moved"
     );
 
-    // And back, after a death instead of a goodbye, while the cluster has its hands full.
+    // Migrate back, this time after a kill and under load.
     let contest = Contest::start(&clients, 2, KEYS);
     contest.writes(100).await;
     cluster.node_mut(2).kill();
@@ -124,7 +124,7 @@ async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_eve
     assert_swapped(&mut cluster, 2, &joiner, "fjall").await;
     contest.writes(50).await;
     let history = contest.stop().await;
-    assert!(history.acknowledged() > 100, "only {} writes: that proves nothing", history.acknowledged());
+    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     for id in 1..=3 {
         repair(&cluster, id).await;
     }
@@ -138,10 +138,10 @@ async fn a_node_of_a_running_cluster_gets_another_engine_by_config_and_keeps_eve
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engine_in_the_sandbox_keeps_what_was_acknowledged_through_kill_9_and_hands_it_on() {
+async fn a_sandboxed_engine_keeps_acknowledged_writes_through_kills_and_migration() {
     const KEYS: u64 = 100;
     const KILLS: u64 = 5;
-    let third = if lacks_rocksdb("an_engine_in_the_sandbox beside RocksDB") { "fjall" } else { "rocksdb" };
+    let third = if lacks_rocksdb("a_sandboxed_engine beside RocksDB") { "fjall" } else { "rocksdb" };
     let mut cluster = Cluster::with(&["fjall", "bitcask", third]);
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let store = clients[1].status().await.unwrap().store.unwrap();
@@ -154,9 +154,10 @@ async fn an_engine_in_the_sandbox_keeps_what_was_acknowledged_through_kill_9_and
         cluster.node_mut(2).wait_ready();
     }
     let history = contest.stop().await;
-    assert!(history.acknowledged() > 100, "only {} writes: that proves nothing", history.acknowledged());
+    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     history.assert_settled(&cluster, &clients).await;
-    // A component of somebody else is the same engine, if it has the same name; and a native one takes over from it.
+    // A component file with the same engine name opens the same store. The store then migrates to a native engine and
+    // back.
     let path = cluster.path("my-engine.wasm");
     std::fs::copy(component("bitcask"), &path).unwrap();
     let joiner = NodeSetup::joiner(&[1]);
@@ -164,7 +165,7 @@ async fn an_engine_in_the_sandbox_keeps_what_was_acknowledged_through_kill_9_and
     cluster.reconfigure(2, &joiner.clone().with_adapter(&path.to_string_lossy()));
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
-    assert!(!cluster.node(2).log().contains("copying the store"), "nothing has changed for it");
+    assert!(!cluster.node(2).log().contains("copying the store"), "the same engine needs no migration");
     for engine in ["fjall", "bitcask"] {
         assert!(cluster.node_mut(2).terminate().success());
         assert_swapped(&mut cluster, 2, &joiner, engine).await;
@@ -172,7 +173,7 @@ async fn an_engine_in_the_sandbox_keeps_what_was_acknowledged_through_kill_9_and
     history.assert_settled(&cluster, &clients).await;
 }
 
-/// A built-in component as a file: what the build embeds in the binary.
+/// The file of a built-in component, which the build embeds in the binary.
 fn component(name: &str) -> PathBuf {
     let built = mks_binary().parent().unwrap().join("build");
     let candidates = std::fs::read_dir(&built).unwrap().flatten().filter_map(|entry| {
@@ -194,7 +195,7 @@ async fn an_adapter_may_be_a_component_file() {
     let client = cluster.node(1).client();
     client.put_text("through", "a component of mine").await.unwrap();
     let status = client.status().await.unwrap();
-    assert!(status.store.is_some_and(|store| store.engine == "fjall"), "it plans the engine fjall");
+    assert!(status.store.is_some_and(|store| store.engine == "fjall"), "the adapter selects fjall");
     assert!(cluster.node_mut(1).terminate().success());
     cluster.node_mut(1).start();
     cluster.wait_ready();
@@ -203,7 +204,7 @@ async fn an_adapter_may_be_a_component_file() {
 }
 
 #[test]
-fn a_file_that_is_no_adapter_is_refused() {
+fn a_file_that_is_not_an_adapter_is_refused() {
     let cluster = Cluster::empty();
     let garbage = cluster.path("garbage.wasm");
     std::fs::write(&garbage, b"\0asm this is no component").unwrap();

@@ -1,4 +1,4 @@
-//! Nodes die; what was promised is kept, and what goes on goes on.
+//! Node failures: acknowledged writes survive, and quorum requests keep succeeding.
 
 use mks_client::Client;
 use mks_proto::v1::Durability;
@@ -17,7 +17,7 @@ async fn run_for(duration: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quorum_requests_go_on_while_one_of_three_is_killed_and_it_rejoins() {
+async fn quorum_requests_succeed_while_one_of_three_nodes_is_down() {
     let mut cluster = Cluster::of(3);
     let load = Load::start(&clients(&cluster, &[1, 2]), WORKERS, Durability::Os);
     run_for(Duration::from_secs(1)).await;
@@ -28,11 +28,11 @@ async fn quorum_requests_go_on_while_one_of_three_is_killed_and_it_rejoins() {
     let report = load.stop().await;
     let late = report.failures_since(killed + Duration::from_secs(1));
     assert!(late.is_empty(), "requests begun a second after the kill or later failed: {late:#?}");
-    assert!(report.times.len() > 100, "only {} requests were answered: that proves nothing", report.times.len());
+    assert!(report.times.len() > 100, "too few responses: {}", report.times.len());
 
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
-    // All three hold a write again: that is what being back means.
+    // Node 3 has rejoined when a write with W = 3 succeeds.
     cluster
         .eventually("a write to all three owners", async |cluster| {
             crate::quorums::put_at(&cluster.node(1).client(), "after", 3, 2_000).await.is_ok()
@@ -45,7 +45,7 @@ async fn quorum_requests_go_on_while_one_of_three_is_killed_and_it_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_founder_and_leader_is_as_expendable_as_any_other_node() {
+async fn the_cluster_survives_the_loss_of_its_bootstrap_node_and_leader() {
     let mut cluster = Cluster::of(3);
     let load = Load::start(&clients(&cluster, &[2, 3]), WORKERS, Durability::Os);
     run_for(Duration::from_secs(1)).await;
@@ -56,7 +56,7 @@ async fn the_founder_and_leader_is_as_expendable_as_any_other_node() {
     let late = report.failures_since(killed + Duration::from_secs(1));
     assert!(late.is_empty(), "requests begun a second after the kill or later failed: {late:#?}");
 
-    // Another node leads by now, so configuration goes on too.
+    // Another node becomes the leader, so configuration changes succeed too.
     cluster
         .eventually("a keyspace can be created", async |cluster| {
             match cluster.node(2).client().create_keyspace(definition("made-without-node-1", "lww")).await {
@@ -68,7 +68,7 @@ async fn the_founder_and_leader_is_as_expendable_as_any_other_node() {
     cluster.node_mut(1).start();
     cluster.node_mut(1).wait_ready();
     cluster
-        .eventually("the founder follows", async |cluster| {
+        .eventually("the bootstrap node catches up", async |cluster| {
             let client = cluster.node(1).client();
             client.get_text_in("made-without-node-1", "x").await.is_ok_and(|found| found.is_none())
         })
@@ -84,7 +84,7 @@ async fn nothing_acknowledged_with_sync_is_lost_when_all_nodes_are_killed_at_onc
         run_for(Duration::from_secs(2)).await;
         cluster.nodes().for_each(Node::kill);
         let report = load.stop().await;
-        assert!(report.acknowledged.len() > 20, "only {} writes: that proves nothing", report.acknowledged.len());
+        assert!(report.acknowledged.len() > 20, "too few writes: {}", report.acknowledged.len());
         // The second round writes the same keys with the same values again, so both rounds may be checked at the end.
         promised.extend(report.acknowledged);
 
@@ -98,12 +98,12 @@ async fn nothing_acknowledged_with_sync_is_lost_when_all_nodes_are_killed_at_onc
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_node_holds_nobody_up_and_comes_back_when_it_wakes() {
+async fn a_paused_node_blocks_no_request_and_rejoins_when_it_resumes() {
     let mut cluster = Cluster::of(3);
     let load = Load::start(&clients(&cluster, &[1, 2]), WORKERS, Durability::Os);
     run_for(Duration::from_secs(1)).await;
     let paused = Instant::now();
-    // A stopped process keeps its connections: nothing tells its peers but silence.
+    // A stopped process keeps its connections open, so its peers detect the failure only by timeouts.
     cluster.node(3).signal("STOP");
     run_for(Duration::from_secs(4)).await;
     cluster.node(3).signal("CONT");

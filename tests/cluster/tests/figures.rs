@@ -1,15 +1,15 @@
-//! What tests that measure have in common: how many keys, and what clients notice at half load.
+//! Shared code of the measurements: the number of keys, and client latency at half load.
 //!
-//! `MKS_FIGURES_KEYS` and `MKS_FIGURES_LIMITS` count for all of them; see `docs/development/benchmarks.md`.
+//! `MKS_FIGURES_KEYS` and `MKS_FIGURES_LIMITS` apply to all measurements; see `docs/development/benchmarks.md`.
 
 use mks_tests_cluster::{Cluster, NodeSetup, mks_patiently};
 use serde_json::Value;
 
-/// Keys, of 1 KiB each. `MKS_FIGURES_KEYS=1000000` is the full measure.
+/// The default number of keys, with 1 KiB each. The full measurement uses `MKS_FIGURES_KEYS=1000000`.
 const KEYS: u64 = 50_000;
-/// How long clients are watched for one figure.
+/// The length of one measurement window.
 const WINDOW_SECONDS: u64 = 3;
-/// Windows for one state of the cluster that lasts.
+/// The number of windows measured in a steady state.
 const WINDOWS: usize = 3;
 
 pub(crate) fn keys() -> u64 {
@@ -17,24 +17,26 @@ pub(crate) fn keys() -> u64 {
     text.map_or(KEYS, |text| text.parse().expect("MKS_FIGURES_KEYS is a number of keys"))
 }
 
-/// Lines for `[limits]`, with `;` between them: `MKS_FIGURES_LIMITS="sync_bytes_per_second = 100000000"`.
+/// The setup of a node. `MKS_FIGURES_LIMITS` adds lines to `[limits]`, separated by `;`, such as `sync_bytes_per_second
+/// = 100000000`.
 pub(crate) fn setup(first: bool) -> NodeSetup {
     let limits = std::env::var("MKS_FIGURES_LIMITS").unwrap_or_default().replace(';', "\n");
     let setup = if first { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
     setup.with(&format!("[limits]\n{limits}"))
 }
 
-/// `mks --json ARGUMENTS`, away from the test's own tasks.
+/// Runs `mks --json ARGUMENTS` on a blocking thread.
 pub(crate) async fn json(address: &str, arguments: &[&str]) -> Value {
     let arguments: Vec<String> =
         ["--addr", address, "--json"].iter().chain(arguments).map(ToString::to_string).collect();
     let run = move || mks_patiently(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    let output = tokio::task::spawn_blocking(run).await.expect("it does not panic");
+    let output = tokio::task::spawn_blocking(run).await.expect("the command does not panic");
     assert_eq!(output.status, 0, "{output:?}");
-    serde_json::from_slice(&output.stdout).expect("it was asked for JSON")
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
 }
 
-/// What clients of nodes 1 and 2 notice in one window. Without a rate they ask as fast as they are answered.
+/// Runs `mks bench` against nodes 1 and 2 for one window, and returns its report. Without a `rate`, the load is a
+/// closed loop.
 pub(crate) async fn clients(cluster: &Cluster, rate: Option<f64>, more: &[&str]) -> Value {
     let address = |id| cluster.node(id).client_address().to_string();
     let (keys, duration) = (keys().to_string(), format!("{WINDOW_SECONDS}s"));
@@ -45,7 +47,7 @@ pub(crate) async fn clients(cluster: &Cluster, rate: Option<f64>, more: &[&str])
     json(&format!("{},{}", address(1), address(2)), &arguments).await
 }
 
-/// p99s of windows in milliseconds, one after the other, and operations that failed.
+/// The p99 latency of each window in milliseconds, and the number of failed operations.
 #[derive(Default)]
 pub(crate) struct Noticed {
     p99_ms: Vec<f64>,
@@ -54,7 +56,7 @@ pub(crate) struct Noticed {
 
 impl Noticed {
     pub(crate) fn add(&mut self, window: &Value) {
-        self.p99_ms.push(window["all"]["p99_us"].as_f64().expect("a figure") / 1e3);
+        self.p99_ms.push(window["all"]["p99_us"].as_f64().expect("a number") / 1e3);
         let errors = window["errors"].as_object().expect("errors by name");
         self.failed += errors.values().filter_map(Value::as_u64).sum::<u64>();
     }
@@ -79,7 +81,7 @@ pub(crate) async fn noticed(cluster: &Cluster, rate: f64) -> Noticed {
     noticed
 }
 
-/// Measures a baseline and a variant in turns, and prints the median of their ratios.
+/// Measures a baseline and a variant alternately, and prints the median of their ratios.
 pub(crate) async fn compare(what: &str, goal: &str, mut measure: impl AsyncFnMut(bool) -> f64) {
     const ROUNDS: usize = 7;
     let mut pairs = Vec::new();

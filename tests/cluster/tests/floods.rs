@@ -1,4 +1,4 @@
-//! Too much of everything, from people who mean harm: others are served meanwhile, and the node is as before.
+//! Denial of service: a node under a flood keeps serving other clients, and recovers afterwards.
 
 use mks_client::{Client, Error, key, put_request};
 use mks_proto::v1::PutRequest;
@@ -8,9 +8,9 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// How long a request of an honest client may take while others do harm; deadlines are longer.
+/// Limit on the latency of a well-behaved client during a flood. Request deadlines are longer.
 const PATIENT: Duration = Duration::from_secs(3);
-/// A node may grow by this much under attack, bytes.
+/// Limit on the memory growth of a node during a flood, in bytes.
 const GROWTH_MAX: f64 = (96 << 20) as f64;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -28,7 +28,7 @@ async fn assert_served(client: &Client, what: &str) {
     assert!(took < PATIENT, "{what}: an honest client waited {took:?}");
 }
 
-/// A frame of HTTP/2: its kind, its flags, its stream, its payload.
+/// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = (payload.len() as u32).to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -48,7 +48,7 @@ fn put_headers() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_are_reset_as_fast_as_they_are_made_stop_nobody() {
+async fn an_http2_rapid_reset_flood_blocks_no_other_client() {
     let mut cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     assert_served(&client, "before").await;
@@ -66,7 +66,7 @@ async fn calls_that_are_reset_as_fast_as_they_are_made_stop_nobody() {
                 let id = stream_id + 2 * i;
                 [frame(1, 4, id, &put_headers()), frame(3, 0, id, &8_u32.to_be_bytes())].concat()
             });
-            // The node may hang up: that is the right answer.
+            // The node may close the connection, which is a correct defence.
             if stream.write_all(&pairs.collect::<Vec<u8>>()).is_err() {
                 break;
             }
@@ -79,7 +79,7 @@ async fn calls_that_are_reset_as_fast_as_they_are_made_stop_nobody() {
         assert_served(&client, "during").await;
     }
     let sent: u32 = floods.into_iter().map(|flood| flood.join().unwrap()).sum();
-    assert!(sent >= 400, "only {sent} calls were sent: that is no flood");
+    assert!(sent >= 400, "too few calls for a flood: {sent}");
     assert_served(&client, "after").await;
     let grown = resident(cluster.node(1)) - before;
     assert!(grown < GROWTH_MAX, "the node grew by {grown} bytes");
@@ -87,7 +87,7 @@ async fn calls_that_are_reset_as_fast_as_they_are_made_stop_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hundreds_of_connections_that_never_finish_a_sentence_stop_nobody() {
+async fn hundreds_of_incomplete_requests_block_no_other_client() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     let node = cluster.node(1);
@@ -107,7 +107,7 @@ async fn hundreds_of_connections_that_never_finish_a_sentence_stop_nobody() {
         }
     }
     for round in 0..10 {
-        // A byte now and then, so that nobody is merely idle.
+        // Send an occasional byte, so that some connections are slow rather than idle.
         open.iter_mut().step_by(5).for_each(|stream| drop(stream.write_all(b"x")));
         assert_served(&client, &format!("round {round}")).await;
     }
@@ -119,22 +119,22 @@ async fn hundreds_of_connections_that_never_finish_a_sentence_stop_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_keeps_no_place_at_the_port_for_nodes() {
+async fn the_peer_port_closes_an_unauthenticated_connection() {
     let cluster = Cluster::of(1);
     let address = cluster.node(1).peer_address();
     let stranger = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream.write_all(&[PREFACE, SETTINGS].concat()).unwrap();
-        // Until the node hangs up, whatever it says before.
+        // Read and discard until the node closes the connection.
         stream.read_to_end(&mut Vec::new())
     });
     let stays = |error: &std::io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-    assert!(!stranger.await.unwrap().as_ref().is_err_and(stays), "it is still connected");
+    assert!(!stranger.await.unwrap().as_ref().is_err_and(stays), "the connection is still open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_datagrams_declares_nobody_dead() {
+async fn all_members_are_alive_after_a_flood_of_datagrams() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     let targets: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).peer_address()).collect();
@@ -145,11 +145,11 @@ async fn a_flood_of_datagrams_declares_nobody_dead() {
         while begun.elapsed() < Duration::from_secs(4) {
             for target in &targets {
                 datagram[9..17].copy_from_slice(&sent.to_be_bytes());
-                // A full buffer loses some, theirs and ours alike.
+                // A full socket buffer drops both flood datagrams and real gossip.
                 drop(socket.send_to(&datagram, target));
                 sent += 1;
             }
-            // Some 20,000 a second: more would only starve a small machine of its processors.
+            // About 20,000 datagrams a second. A higher rate would only use up the CPU of a small machine.
             if sent % 60 == 0 {
                 std::thread::sleep(Duration::from_millis(3));
             }
@@ -160,9 +160,9 @@ async fn a_flood_of_datagrams_declares_nobody_dead() {
         assert_served(&client, "during").await;
     }
     let sent = flood.join().unwrap();
-    assert!(sent > 2_000, "only {sent} datagrams: that is no flood");
+    assert!(sent > 2_000, "too few datagrams for a flood: {sent}");
     cluster
-        .eventually("everybody is seen alive", async |cluster| {
+        .eventually("all members are alive", async |cluster| {
             let members = cluster.node(1).client().members().await;
             members.is_ok_and(|members| members.len() == 3 && members.iter().all(|member| member.alive))
         })
@@ -171,7 +171,7 @@ async fn a_flood_of_datagrams_declares_nobody_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_id_that_comes_back_with_another_body_writes_nothing_new() {
+async fn a_request_id_reused_with_another_value_writes_nothing() {
     let cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     let request = |value: &str| {
@@ -185,6 +185,6 @@ async fn a_request_id_that_comes_back_with_another_body_writes_nothing_new() {
     assert_eq!(
         client.get_text("once").await.unwrap().as_deref(),
         Some("first"),
-        "the first body is the one that counts"
+        "the first value stays"
     );
 }

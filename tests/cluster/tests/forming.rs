@@ -1,9 +1,9 @@
-//! How clusters come to be, come back, and whom they turn away.
+//! Cluster formation: bootstrapping, joining and restarting, and the nodes that a cluster refuses.
 
 use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _};
 use std::time::{Duration, Instant};
 
-/// Every node sees all `count` members alive and linked, and serves what any other one stored.
+/// Asserts that every node sees all `count` members alive and linked, and reads the writes of every other node.
 async fn assert_whole(cluster: &mut Cluster, count: u64) {
     let nodes: Vec<u64> = (1..=count).collect();
     for &id in &nodes {
@@ -20,7 +20,7 @@ async fn assert_whole(cluster: &mut Cluster, count: u64) {
         cluster.node(writer).client().put_text(&name, "here").await.unwrap();
         for &reader in &nodes {
             let found = cluster.node(reader).client().get_text(&name).await.unwrap();
-            assert_eq!(found.as_deref(), Some("here"), "node {reader} must see what node {writer} took");
+            assert_eq!(found.as_deref(), Some("here"), "node {reader} must read the write of node {writer}");
         }
     }
 }
@@ -42,7 +42,7 @@ async fn nodes_started_before_the_founder_wait_for_it_and_join_by_any_seed() {
     cluster.add(3, &NodeSetup::joiner(&[2])).start();
     cluster.add(2, &NodeSetup::joiner(&[3, 1])).start();
     std::thread::sleep(std::time::Duration::from_millis(500));
-    assert!(cluster.nodes().all(|node| node.running() && !node.is_ready()), "nobody serves before the founder came");
+    assert!(cluster.nodes().all(|node| node.running() && !node.is_ready()), "no node is ready before the bootstrap");
     cluster.add(1, &NodeSetup::founder(3)).start();
     cluster.wait_ready();
     assert_whole(&mut cluster, 3).await;
@@ -55,18 +55,18 @@ async fn one_node_alone_is_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_restarted_one_by_one_and_all_at_once_are_the_same_cluster_with_the_same_data() {
+async fn rolling_and_full_restarts_keep_the_cluster_identity_and_the_data() {
     let mut cluster = Cluster::of(3);
     let name = cluster_name(cluster.node(1)).await;
     cluster.node(2).client().put_text("kept", "through restarts").await.unwrap();
 
     for id in 1..=3 {
         let before = cluster.node(id).client().status().await.unwrap().incarnation;
-        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops well");
+        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
         let after = cluster.node(id).client().status().await.unwrap().incarnation;
-        assert!(after > before, "every opening of node {id} gets an incarnation of its own: {before}, then {after}");
+        assert!(after > before, "every start of node {id} gets a new incarnation: {before}, then {after}");
     }
     for node in cluster.nodes() {
         node.terminate();
@@ -95,13 +95,13 @@ async fn a_directory_in_use_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_id_that_lives_elsewhere_is_refused() {
+async fn a_node_id_that_another_data_directory_has_is_refused() {
     let mut cluster = Cluster::of(3);
     let mut impostor = cluster.stranger(2, "impostor", &NodeSetup::joiner(&[1]));
     let log = impostor.start_refused();
     assert!(log.contains("another data directory"), "the message says why:\n{log}");
 
-    // The same while the rightful owner of the id is down.
+    // The id is also refused while the real node 2 is down.
     cluster.node_mut(2).kill();
     let log = impostor.start_refused();
     assert!(log.contains("another data directory"), "the message says why:\n{log}");
@@ -113,7 +113,7 @@ async fn a_node_id_that_lives_elsewhere_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_of_another_cluster_is_refused() {
     let mut cluster = Cluster::of(1);
-    // The stranger founds a cluster of its own with the same key, then is told to join ours.
+    // Node 4 bootstraps its own cluster with the same key, and then tries to join the first cluster.
     let mut stranger = cluster.stranger(4, "stranger", &NodeSetup::founder(1));
     stranger.start();
     stranger.wait_ready();
@@ -151,8 +151,8 @@ async fn a_member_that_joins_later_owns_nothing_and_status_says_so() {
     assert!(owned[..3].iter().all(|&partitions| partitions > 0), "the first three own everything: {owned:?}");
     assert_eq!(owned[3], 0, "the fourth owns nothing: {owned:?}");
     let warnings = cluster.node(4).client().status().await.unwrap().warnings;
-    assert!(warnings.iter().any(|warning| warning.contains("owns nothing")), "status says so: {warnings:?}");
-    // It serves clients all the same.
+    assert!(warnings.iter().any(|warning| warning.contains("owns nothing")), "status has a warning: {warnings:?}");
+    // A node without partitions still serves clients.
     assert_eq!(cluster.node(4).client().get_text("early").await.unwrap().as_deref(), Some("value"));
 }
 
@@ -162,14 +162,14 @@ async fn sigterm_and_sigint_end_a_node_with_exit_code_zero() {
     for signal in ["TERM", "INT"] {
         cluster.node(1).signal(signal);
         let status = cluster.node_mut(1).wait_exit();
-        assert_eq!(status.code(), Some(0), "SIG{signal} is a wish, not a fault");
+        assert_eq!(status.code(), Some(0), "SIG{signal} causes a clean shutdown");
         cluster.node_mut(1).start();
         cluster.wait_ready();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_waits_for_the_others_answers_at_once() {
+async fn a_bootstrap_node_that_waits_for_members_rejects_requests_at_once() {
     let mut cluster = Cluster::empty();
     cluster.add(1, &NodeSetup { seeds: vec![2, 3], ..NodeSetup::founder(3) });
     cluster.node_mut(1).start();
@@ -177,7 +177,7 @@ async fn a_founder_that_waits_for_the_others_answers_at_once() {
         let status = cluster.node(1).client().status().await;
         status.is_ok_and(|status| !status.ready && status.not_ready.contains("belongs to no cluster yet"))
     };
-    cluster.eventually("it says what it waits for", waits).await;
+    cluster.eventually("the status says why the node is not ready", waits).await;
     assert!(!cluster.node(1).is_ready());
     let asked = Instant::now();
     let refused = cluster.node(1).client().put_text("k", "v").await.unwrap_err();

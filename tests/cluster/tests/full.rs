@@ -1,4 +1,4 @@
-//! Disks that run full, as small file systems in memory.
+//! Full disks, simulated with small tmpfs mounts.
 
 use crate::moving::{joined, node};
 use mks_client::Client;
@@ -8,11 +8,11 @@ use std::process::Command;
 
 /// The reserve, the engine's journals, which take up to 192 MiB, and a little more.
 const DISK: &str = "size=560M";
-/// The least that there may be.
+/// The smallest allowed memtable and disk reserve.
 const STORAGE: &str = "options = { memtable = \"1 MiB\" }\nreserve_bytes = 268_435_456";
 const VALUE_BYTES: usize = 64 << 10;
 
-/// A file system of its own, which goes away with the test.
+/// A tmpfs mount that is unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -30,7 +30,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Text in which nothing comes twice: no compression makes it smaller.
+/// Pseudo-random text without repetitions, which the engine can't compress.
 fn noise(seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut text = Vec::with_capacity(VALUE_BYTES);
@@ -49,7 +49,7 @@ async fn put(client: &Client, number: u64) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_nodes_make_way_for_larger_ones() {
+async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
     let mut cluster = Cluster::empty();
     let mut disks = Vec::new();
     for id in 1..=3 {
@@ -58,7 +58,7 @@ async fn full_nodes_make_way_for_larger_ones() {
         if id > 1 {
             match SmallDisk::mount(&data) {
                 Ok(disk) => disks.push(disk),
-                Err(why) => return skipped("full_nodes_make_way_for_larger_ones", &why),
+                Err(why) => return skipped("nodes_with_full_disks_can_be_replaced_by_larger_ones", &why),
             }
         }
         cluster.node_mut(id).start();
@@ -74,7 +74,7 @@ async fn full_nodes_make_way_for_larger_ones() {
         assert!(written < 10_000, "the disks never run full");
     };
     assert!(refused.contains("disk is full"), "{refused}");
-    let warnings = cluster.node(2).client().status().await.expect("it still serves").warnings;
+    let warnings = cluster.node(2).client().status().await.expect("the full node still serves").warnings;
     assert!(warnings.iter().any(|warning| warning.contains("is almost full")), "{warnings:?}");
 
     joined(&mut cluster, 4).await;
@@ -82,7 +82,7 @@ async fn full_nodes_make_way_for_larger_ones() {
     node(&cluster, &["accept", "4", "5"]).await;
     node(&cluster, &["leave", "2", "3"]).await;
     for number in written..written + 100 {
-        put(&client, number).await.expect("two of three owners have room");
+        put(&client, number).await.expect("two of three owners have free space");
     }
     for number in (0..written).step_by(97) {
         let found = client.get_text(&format!("key-{number}")).await.expect("all owners are up");

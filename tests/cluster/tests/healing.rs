@@ -1,7 +1,7 @@
-//! How fast a replica that lost everything is whole again, against what the engines alone could do, and what clients
-//! notice meanwhile: figures for people, taken in one run. See `docs/development/benchmarks.md`.
+//! Measures how fast a lost replica is rebuilt, relative to the raw engine speed, and the client latency meanwhile. See
+//! `docs/development/benchmarks.md`.
 //!
-//! An id stays with its data directory, so a lost replica is another node in its place (`mks node replace`).
+//! A node id is tied to its data directory, so a new node replaces the lost one (`mks node replace`).
 
 use crate::figures::{Noticed, clients, json, keys, noticed, setup};
 use bytes::Bytes;
@@ -18,14 +18,14 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 const VALUE_BYTES: usize = 1_024;
-/// Records of one batch when engines are tried: as many as a comparison sends at once.
+/// Records per batch in the engine baseline. Anti-entropy sends batches of this size too.
 const BATCH: usize = 256;
-/// Batches between the engine that reads and the one that writes.
+/// The capacity of the queue between the reading and the writing engine, in batches.
 const BATCHES_AHEAD: usize = 4;
-/// A measurement ends by then, one way or the other.
+/// Time limit of one replacement.
 const PATIENCE: Duration = Duration::from_secs(3_600);
 
-/// Records per second.
+/// The throughput of the engine alone, in records per second.
 struct Engines {
     /// Written in random order, as clients do.
     write: f64,
@@ -35,15 +35,15 @@ struct Engines {
     copy: f64,
 }
 
-/// What engines can do with such records, on the disk of the cluster.
+/// Measures the engine alone with `keys` records, on the disk that the cluster uses.
 fn engines(directory: &Path, keys: u64) -> Engines {
     let open = |name: &str| {
         let options = Options { directory: directory.join(name), ..Options::default() };
-        mks_store::open(&options).expect("a store of its own")
+        mks_store::open(&options).expect("a new store opens")
     };
     let (from, to) = (open("from"), open("to"));
     let rate = |begun: Instant| keys as f64 / begun.elapsed().as_secs_f64();
-    let apply = |store: &dyn Store, batch: Batch| store.apply(batch, Durability::Sync).expect("there is room");
+    let apply = |store: &dyn Store, batch: Batch| store.apply(batch, Durability::Sync).expect("the write succeeds");
     let begun = Instant::now();
     for first in (0..keys).step_by(BATCH) {
         apply(&*from, (first..keys.min(first + BATCH as u64)).map(record).collect());
@@ -59,12 +59,12 @@ fn engines(directory: &Path, keys: u64) -> Engines {
         let (sender, receiver) = sync_channel(BATCHES_AHEAD);
         let (from, to) = (&*from, &*to);
         scope.spawn(move || receiver.into_iter().for_each(|batch| apply(to, batch)));
-        pages(from, |batch| sender.send(batch).expect("somebody writes"));
+        pages(from, |batch| sender.send(batch).expect("the writer thread runs"));
     });
     Engines { write, read, copy: rate(begun) }
 }
 
-/// Hands over all records of a store, in batches.
+/// Passes all records of a store to `take`, in batches.
 pub(crate) fn pages(store: &dyn Store, mut take: impl FnMut(Batch)) {
     let mut batch = Vec::with_capacity(BATCH);
     let visit = &mut |key: &[u8], value: &[u8]| {
@@ -75,11 +75,11 @@ pub(crate) fn pages(store: &dyn Store, mut take: impl FnMut(Batch)) {
         }
         ControlFlow::Continue(())
     };
-    store.scan(Table::Records, &[], None, visit).expect("what was written can be read");
+    store.scan(Table::Records, &[], None, visit).expect("the scan succeeds");
     take(batch);
 }
 
-/// A record as a node stores it, of bytes that nothing makes smaller.
+/// A record as a node stores it, with an incompressible value.
 fn record(number: u64) -> Change {
     let mut dice = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     let byte = |_| {
@@ -97,14 +97,14 @@ fn record(number: u64) -> Change {
     Change::Put { table: Table::Records, key: key.engine_key(8).into(), value: Record::of(version).encode() }
 }
 
-/// Node `old` is lost with all that it held, and node `new` waits to take its place.
+/// Kills node `old` and deletes its data, and starts node `new` as its replacement.
 async fn lose(cluster: &mut Cluster, old: u64, new: u64) {
     cluster.node_mut(old).kill();
-    std::fs::remove_dir_all(cluster.node(old).data_dir()).expect("the test owns it");
+    std::fs::remove_dir_all(cluster.node(old).data_dir()).expect("the data directory is removed");
     cluster.add(new, &setup(false)).start();
     cluster.node_mut(new).wait_ready();
     cluster
-        .eventually("gossip has gone round", async |cluster| {
+        .eventually("gossip has converged", async |cluster| {
             let members = cluster.node(1).client().members().await.unwrap_or_default();
             let is = |id, alive| members.iter().any(|member| member.node == id && member.alive == alive);
             is(old, false) && is(new, true)
@@ -112,21 +112,21 @@ async fn lose(cluster: &mut Cluster, old: u64, new: u64) {
         .await;
 }
 
-/// Begins to put `new` in the place of `old`; the task ends with how long it took.
+/// Starts to replace `old` by `new`. The task returns how long the replacement took.
 async fn replace(cluster: &Cluster, old: u64, new: u64) -> tokio::task::JoinHandle<Duration> {
     let address = cluster.node(1).client_address().to_string();
     let begun = Instant::now();
     json(&address, &["node", "replace", &old.to_string(), "--by", &new.to_string()]).await;
     tokio::spawn(async move {
         while json(&address, &["moves"]).await["over"] != true {
-            assert!(begun.elapsed() < PATIENCE, "it never ends");
+            assert!(begun.elapsed() < PATIENCE, "the replacement timed out");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         begun.elapsed()
     })
 }
 
-/// Says how long it took, and sees to it that nothing is missing but what clients write just then: so many (`late`).
+/// Prints the rebuild rate. Asserts that node `new` lacks at most `late` records, which allows for writes in flight.
 async fn healed(cluster: &Cluster, new: u64, took: Duration, engines: &Engines, late: u64) {
     let when = if late == 0 { "without load" } else { "at half load" };
     let rate = keys() as f64 / took.as_secs_f64();
@@ -137,8 +137,8 @@ async fn healed(cluster: &Cluster, new: u64, took: Duration, engines: &Engines, 
         rate / engines.copy
     );
     let left = json(&cluster.node(new).client_address().to_string(), &["repair"]).await;
-    let received = left["records_received"].as_u64().expect("a figure");
-    assert!(left["clean"].as_u64() > Some(0) && received <= late, "node {new} was not whole: {left}");
+    let received = left["records_received"].as_u64().expect("a number");
+    assert!(left["clean"].as_u64() > Some(0) && received <= late, "node {new} lacked records: {left}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -158,15 +158,15 @@ async fn how_fast_a_lost_replica_is_whole_again_and_what_clients_notice() {
         drop(std::fs::remove_dir_all(&directory));
         engines
     });
-    let engines = engines.await.expect("it does not panic");
+    let engines = engines.await.expect("the measurement does not panic");
     let Engines { write, read, copy } = engines;
     println!("engines alone: {write:.0} records/s written, {read:.0} read, {copy:.0} copied from one to another");
 
-    let full = clients(&cluster, None, &["--fill"]).await["ops_per_s"].as_f64().expect("a figure");
+    let full = clients(&cluster, None, &["--fill"]).await["ops_per_s"].as_f64().expect("a number");
     let half = full / 2.0;
     println!("clients: {full:.0} operations/s at full load");
     lose(&mut cluster, 3, 4).await;
-    let took = replace(&cluster, 3, 4).await.await.expect("it ends");
+    let took = replace(&cluster, 3, 4).await.await.expect("the replacement ends");
     healed(&cluster, 4, took, &engines, 0).await;
 
     let before = noticed(&cluster, half).await;
@@ -177,7 +177,7 @@ async fn how_fast_a_lost_replica_is_whole_again_and_what_clients_notice() {
     while !healing.is_finished() {
         meanwhile.add(&clients(&cluster, Some(half), &[]).await);
     }
-    let took = healing.await.expect("it ends");
+    let took = healing.await.expect("the replacement ends");
     healed(&cluster, 5, took, &engines, keys() / 100).await;
     before.show("three nodes");
     lost.show("one of them lost");

@@ -1,9 +1,9 @@
-//! The HTTP routes, asked with curl.
+//! The HTTP routes, tested with curl.
 
 use mks_tests_cluster::{Cluster, curl, metric};
 
 #[test]
-fn keys_are_set_and_got_as_curl_users_expect() {
+fn the_basic_http_routes_work_with_curl() {
     let cluster = Cluster::of(3);
     let (first, last) = (cluster.node(1), cluster.node(3));
     assert_eq!(curl(&[&first.url("/set?key=a&value=1")]).status, 200);
@@ -37,16 +37,16 @@ fn values_of_any_bytes_and_size_travel_as_raw_bodies() {
         assert!((200..300).contains(&put.status), "put of {size} bytes: {} {}", put.status, put.text());
         let got = curl(&[&url]);
         assert_eq!(got.status, 200, "get of {size} bytes");
-        assert!(got.stdout == value, "{size} bytes came back as they went");
+        assert!(got.stdout == value, "{size} bytes round-trip unchanged");
     }
     std::fs::write(&path, vec![7; (4 << 20) + 1]).unwrap();
     let refused = curl(&["--request", "PUT", "--data-binary", &at, &url]);
     assert_eq!(refused.status, 413, "{}", refused.text());
-    // Without `Expect` curl does not ask before it sends.
+    // Without `Expect`, curl sends the body without waiting for the server's approval.
     std::fs::write(&path, vec![7; 60 << 20]).unwrap();
     let refused = curl(&["--header", "Expect:", "--upload-file", &path.to_string_lossy(), &url]);
     assert_eq!(refused.status, 413, "{refused:?}");
-    assert_eq!(curl(&[&url]).stdout.len(), 4 << 20, "what was there is still there");
+    assert_eq!(curl(&[&url]).stdout.len(), 4 << 20, "the previous value is unchanged");
 
     assert!((200..300).contains(&curl(&["--request", "DELETE", &url]).status));
     assert_eq!(curl(&[&url]).status, 404);
@@ -54,7 +54,7 @@ fn values_of_any_bytes_and_size_travel_as_raw_bodies() {
 }
 
 #[test]
-fn nonsense_over_http_is_answered_and_counted() {
+fn invalid_http_requests_are_refused_and_counted() {
     let mut cluster = Cluster::of(1);
     let node = cluster.node(1);
     let long = format!("/v1/keyspaces/default/keys/{}", "k".repeat(5_000));

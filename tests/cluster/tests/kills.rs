@@ -1,6 +1,6 @@
-//! `kill -9` at random moments: whatever a process was doing, what its disk holds fits together.
+//! Crash consistency: after `kill -9` at a random moment, the records and digests on a node's disk agree.
 //!
-//! Unlike all other tests these open the data directory of a dead node, as its next start would.
+//! These tests open the data directory of a killed node, as its next start would.
 
 use mks_client::Client;
 use mks_logic::digest::{Age, DigestTable, Range, recompute};
@@ -13,12 +13,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often a node is killed; `MKS_KILL_ROUNDS` says otherwise.
+/// The number of kills. `MKS_KILL_ROUNDS` overrides it.
 const ROUNDS: u64 = 10;
 const KEYS: u64 = 400;
-/// The keyspace that every cluster has, and its copies.
+/// The id and the replication factor of the keyspace "default".
 const COPIES: (KeyspaceId, u8) = (KeyspaceId(1), 3);
-/// No cluster of a test gets that far.
+/// An epoch that no test cluster reaches.
 const EPOCHS_MAX: u64 = 1_000;
 
 fn rounds() -> u64 {
@@ -36,7 +36,7 @@ fn rows(store: &dyn Read, table: Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
         rows.insert(key.to_vec(), value.to_vec());
         ControlFlow::Continue(())
     });
-    scanned.expect("a store that opened reads");
+    scanned.expect("the scan succeeds");
     rows
 }
 
@@ -45,16 +45,15 @@ pub(crate) fn records(node: &Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
     rows(&*store_of(node, Engine::Fjall), Table::Records)
 }
 
-/// The sums that lie on the disk of a dead node are those of the records that lie there. Returns how many records
-/// that was.
+/// Asserts that the digests on the disk of a killed node match its records. Returns the number of records.
 pub(crate) fn assert_sums_are_true(node: &Node, engine: Engine) -> usize {
     let store = store_of(node, engine);
     let before = rows(&*store, Table::Digests);
     let kept = DigestTable::open(&*store, [COPIES]).expect("the store reads");
-    // Where sums were damaged or missing, opening would have made them anew, and there were nothing to compare.
-    assert_eq!(before, rows(&*store, Table::Digests), "node {}: the sums on its disk are no good", node.id());
+    // Opening rebuilds corrupt or missing digests, which would make the comparison below meaningless.
+    assert_eq!(before, rows(&*store, Table::Digests), "node {}: the stored digests had to be rebuilt", node.id());
     let records = rows(&*store, Table::Records).len();
-    assert!(records == 0 || !before.is_empty(), "node {} has {records} records and no sums", node.id());
+    assert!(records == 0 || !before.is_empty(), "node {} has {records} records and no digests", node.id());
 
     let true_ones = recompute(&*store, BTreeMap::from([COPIES])).expect("the store reads");
     let partitions = |table: &DigestTable| table.partitions().collect::<Vec<_>>();
@@ -63,9 +62,9 @@ pub(crate) fn assert_sums_are_true(node: &Node, engine: Engine) -> usize {
         for (epoch, age) in (0..EPOCHS_MAX).flat_map(|epoch| Age::ALL.map(|age| (Epoch(epoch), age))) {
             let range = Range { partition, copies_min: 1, epoch, age, purged: Epoch(0), closed: Epoch(0) };
             let (found, expected) = (kept.sums(range), true_ones.sums(range));
-            // `None`: there is a later epoch already. Before that the two may have folded different ones.
+            // `None`: the table already has a later epoch. The two tables may have folded different older epochs.
             if let (Some(found), Some(expected)) = (found, expected) {
-                assert!(found == expected, "node {}: {range:?} is not what its records say", node.id());
+                assert!(found == expected, "node {}: {range:?} does not match the records", node.id());
                 compared += 1;
                 if compared > 6 {
                     break;
@@ -82,7 +81,7 @@ fn clients(cluster: &Cluster) -> Vec<Client> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_kill_9_at_random_moments_the_sums_are_those_of_the_records_and_nothing_is_lost() {
+async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
     let often = "[limits]\nsync_period_ms = 3000\nsync_quiet_ms = 200";
     let mut cluster = Cluster::empty();
     for id in 1..=3 {

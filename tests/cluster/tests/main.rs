@@ -1,6 +1,6 @@
-//! What a cluster of real processes promises. Each test is one claim, and its name says it.
+//! Tests of clusters of real `mks` processes. Each test checks the claim in its name.
 //!
-//! Tests need a runtime with more than one thread: the harness blocks while processes start and end.
+//! Async tests need a multi-threaded runtime, because the harness blocks while processes start and stop.
 #![allow(clippy::unwrap_used, reason = "a test that fails here shows the error and the logs of its nodes")]
 
 mod adapters;

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster: what operators see and ask, and directories that must not come back.
+//! Membership: the operator's commands, and the refusal of outdated data directories.
 
 use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, copy_directory, definition, mks_at, mks_json};
 
@@ -6,7 +6,7 @@ const REFUSED: i32 = 1;
 const USAGE: i32 = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_data_directory_is_refused_and_hurts_nobody() {
+async fn an_old_copy_of_a_data_directory_is_refused_and_affects_no_other_node() {
     let mut cluster = Cluster::of(3);
     cluster.node(1).client().put_text("before", "1").await.expect("three of three");
     let copied = cluster.path("copy");
@@ -14,7 +14,7 @@ async fn an_old_copy_of_a_data_directory_is_refused_and_hurts_nobody() {
     cluster.node_mut(3).copy_data_dir(&copied);
     cluster.node_mut(3).start();
     cluster.wait_ready();
-    // The cluster goes on, so the copy is behind in the epoch log too.
+    // Advance the epoch log, so that the copy is behind in the log too.
     for i in 0..5 {
         cluster
             .node(1)
@@ -27,35 +27,36 @@ async fn an_old_copy_of_a_data_directory_is_refused_and_hurts_nobody() {
     let lost = cluster.path("lost");
     cluster.node_mut(3).take_data_dir(&lost);
     copy_directory(&copied, &cluster.node(3).data_dir());
-    // A service manager starts it again and again, first where it reaches nobody: that makes it no younger.
+    // A service manager restarts the node repeatedly. A first start without reachable peers must not hide that the copy
+    // is old.
     let before = cluster.node(3).log().len();
     cluster.nodes().take(2).for_each(Node::kill);
     cluster.node_mut(3).start();
     let waits = async |cluster: &Cluster| cluster.node(3).log()[before..].contains("waiting for the cluster");
-    cluster.eventually("the copy looks for the others", waits).await;
+    cluster.eventually("the copy waits for the other nodes", waits).await;
     cluster.node_mut(3).kill();
     cluster.nodes().take(2).for_each(Node::start);
     cluster.nodes().take(2).for_each(Node::wait_ready);
     for start in 1..=4 {
         let log = cluster.node_mut(3).start_refused();
         let is_told = log.contains("old copy") && log.contains("replace n3");
-        assert!(is_told, "start {start}: it says what it is and what to do:\n{log}");
+        assert!(is_told, "start {start}: the log has the cause and the remedy:\n{log}");
     }
 
     for id in [1, 2] {
-        assert!(cluster.node_mut(id).running(), "node {id} outlives it:\n{}", cluster.node(id).log_tail());
+        assert!(cluster.node_mut(id).running(), "node {id} still runs:\n{}", cluster.node(id).log_tail());
         assert_eq!(cluster.node(id).client().get_text("before").await.expect("two of three").as_deref(), Some("1"));
     }
-    cluster.node(2).client().create_keyspace(definition("after", "lww")).await.expect("the log goes on");
-    // The directory that it really left is still good.
-    std::fs::remove_dir_all(cluster.node(3).data_dir()).expect("it is the test's own");
-    std::fs::rename(&lost, cluster.node(3).data_dir()).expect("both lie in the test's directory");
+    cluster.node(2).client().create_keyspace(definition("after", "lww")).await.expect("the epoch log has a majority");
+    // The node's current directory is still accepted.
+    std::fs::remove_dir_all(cluster.node(3).data_dir()).expect("the copy is removed");
+    std::fs::rename(&lost, cluster.node(3).data_dir()).expect("both paths are in the test's directory");
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn operators_see_who_is_there_what_changed_and_what_a_change_would_move() {
+async fn operators_can_list_members_and_events_and_plan_a_change() {
     let mut cluster = Cluster::of(3);
     cluster.add(4, &NodeSetup::joiner(&[1])).start();
     cluster.wait_ready();
@@ -68,15 +69,15 @@ async fn operators_see_who_is_there_what_changed_and_what_a_change_would_move() 
 
     let epochs = mks_json(&addresses, &["epoch"]);
     let events = epochs["events"].as_array().unwrap();
-    let joined = events.iter().find(|event| event["what"] == "n4 joined the cluster").expect("it is in the history");
+    let joined = events.iter().find(|event| event["what"] == "n4 joined the cluster").expect("the join is listed");
     assert_eq!(joined["who"], "n4");
     assert!(joined["at_ms"].as_u64() > Some(1_700_000_000_000), "{joined}");
     assert!(mks_at(&addresses, &["keyspace", "create", "ours"]).status == 0);
     let epochs = mks_at(&addresses, &["epoch"]).text();
-    assert!(epochs.contains("keyspace \"ours\" was created") && epochs.contains('@'), "it names who asked:\n{epochs}");
+    assert!(epochs.contains("keyspace \"ours\" was created") && epochs.contains('@'), "no user is named:\n{epochs}");
 
     cluster
-        .eventually("gossip has gone round", async |cluster| {
+        .eventually("gossip has converged", async |cluster| {
             let members = cluster.node(1).client().members().await;
             members.is_ok_and(|members| members.len() == 4 && members.iter().all(|member| member.alive))
         })
@@ -108,5 +109,5 @@ async fn operators_see_who_is_there_what_changed_and_what_a_change_would_move() 
     let stale = mks_at(&addresses, &["node", "accept", "4", "--planned-in", &seen.to_string()]);
     assert!(stale.status == REFUSED && stale.stderr.contains("STALE_PLAN"), "{stale:?}");
     let moves = mks_json(&addresses, &["moves"]);
-    assert_eq!((&moves["asked"], &moves["over"]), (&0.into(), &true.into()), "nothing of all that was taken");
+    assert_eq!((&moves["asked"], &moves["over"]), (&0.into(), &true.into()), "no change was accepted");
 }

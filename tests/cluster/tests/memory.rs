@@ -1,17 +1,17 @@
-//! `node.memory_bytes_max` and the cache of outlines, in real processes.
+//! The memory limit (`node.memory_bytes_max`) and the metadata cache, in real processes.
 
 use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_patiently};
 
 const LIMIT: u64 = 320 << 20;
 
-/// The most memory that a node has had so far.
+/// The peak resident memory of a node.
 fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
 
-/// The store was created with the default, so its memtables are larger than the limit allows.
+/// The store was created with the default limit, so its memtables are larger than the new limit allows.
 #[test]
 fn a_node_with_more_data_than_its_limit_stays_within_it() {
     let mut cluster = Cluster::of(1);
@@ -30,7 +30,7 @@ fn a_node_with_more_data_than_its_limit_stays_within_it() {
 }
 
 #[test]
-fn reads_fill_the_cache_of_outlines_after_a_restart() {
+fn reads_fill_the_metadata_cache_after_a_restart() {
     let mut cluster = Cluster::of(3);
     let cached = |node: &mut Node| metric(&node.metrics(), "mks_outline_cache_keys", &[]);
     let read = ["bench", "--keys", "50", "--reads", "1", "--warmup", "100ms", "--duration", "2s"];

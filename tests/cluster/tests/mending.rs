@@ -1,5 +1,4 @@
-//! A node that was away gets what it missed: by hints from those who coordinated, by reads that find it behind, and by
-//! comparisons of owners.
+//! A node that was down catches up through hinted handoff, read repair and anti-entropy.
 
 use crate::session::{burst, operation};
 use mks_client::{Channel, Client, Retry, get_request, key};
@@ -11,7 +10,8 @@ use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, metric, metric_sum,
 use std::time::Duration;
 
 const KEYS: usize = 500;
-/// Keys that change while a node is away, in the tests of many. `MKS_MENDING_KEYS=100000` is the full measure.
+/// The number of keys that change while a node is down, in the large tests. The full measurement uses
+/// `MKS_MENDING_KEYS=100000`.
 const MANY: usize = 20_000;
 /// Items of one batch.
 const BATCH: usize = 1_000;
@@ -39,7 +39,7 @@ async fn write_all(client: &Client, keys: usize, value: &str) {
     }
 }
 
-/// A read that asks this node's own disk alone: with three nodes every one owns every key.
+/// A read with R = 1. It uses only the coordinator's own store, because each of three nodes owns every key.
 fn from_own_disk(i: usize) -> GetRequest {
     let options = ReadOptions { r: Some(1), deadline_ms: Some(20_000), ..ReadOptions::default() };
     GetRequest { options: Some(options), ..get_request(key("", name(i))) }
@@ -54,7 +54,7 @@ async fn held(client: &Client, keys: usize, value: &str) -> usize {
     found.values().filter(is_held).count()
 }
 
-/// Three nodes with these settings, of which the third was away while every key changed.
+/// Starts three nodes with these `[limits]`, kills node 3, and then overwrites every key.
 async fn behind(limits: &str, keys: usize) -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
@@ -63,7 +63,7 @@ async fn behind(limits: &str, keys: usize) -> Cluster {
     }
     cluster.wait_ready();
     write_all(&cluster.node(1).client(), keys, "old").await;
-    // Two of three are enough for that; what the third had not taken yet would be owed to it as well.
+    // The writes needed only two owners. Wait for node 3, or its missing old values would become hints too.
     cluster
         .eventually("node 3 holds everything", async |cluster| {
             held(&cluster.node(3).client(), keys, "old").await == keys
@@ -75,7 +75,8 @@ async fn behind(limits: &str, keys: usize) -> Cluster {
     cluster
 }
 
-/// Places whose hints were dropped would be compared as soon as the third is back: a restart forgets them.
+/// Restarts node 1, so that it forgets the partitions with dropped hints. Otherwise it would run anti-entropy on them
+/// as soon as node 3 is back.
 fn forget_what_needs_sync(cluster: &mut Cluster) {
     cluster.node_mut(1).terminate();
     cluster.node_mut(1).start();
@@ -87,32 +88,32 @@ fn bring_back(cluster: &mut Cluster) {
     cluster.node_mut(3).wait_ready();
 }
 
-/// Writes that `client`'s node keeps for node 3.
+/// The number of hints that `client`'s node keeps for node 3.
 async fn owed(client: &Client) -> u64 {
-    let members = client.members().await.expect("a node that runs says who is there");
+    let members = client.members().await.expect("a running node lists the members");
     members.iter().find(|member| member.node == 3).map_or(0, |member| member.hints)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_dead_node_missed_it_gets_by_hints_and_status_shows_the_debt() {
+async fn hints_bring_a_restarted_node_up_to_date_and_show_in_the_status() {
     let keys = many();
     let mut cluster = behind("sync_period_ms = 86400000", keys).await;
     cluster
-        .eventually("node 1 owes node 3 every write", async |cluster| {
+        .eventually("node 1 has a hint for every write", async |cluster| {
             owed(&cluster.node(1).client()).await == keys as u64
         })
         .await;
-    // A debt outlives the process that owes it.
+    // Hints survive a restart of the node that keeps them.
     forget_what_needs_sync(&mut cluster);
     cluster
-        .eventually("node 1 remembers what it owes", async |cluster| {
+        .eventually("node 1 has reloaded its hints", async |cluster| {
             owed(&cluster.node(1).client()).await == keys as u64
         })
         .await;
     let begun = std::time::Instant::now();
     bring_back(&mut cluster);
-    cluster.eventually("all is paid", async |cluster| owed(&cluster.node(1).client()).await == 0).await;
-    println!("{keys} hints were paid {:.1} s after the node was started", begun.elapsed().as_secs_f64());
+    cluster.eventually("all hints are delivered", async |cluster| owed(&cluster.node(1).client()).await == 0).await;
+    println!("{keys} hints were delivered {:.1} s after the node was started", begun.elapsed().as_secs_f64());
     assert_eq!(held(&cluster.node(3).client(), keys, "new").await, keys);
     let metrics = cluster.node(1).metrics();
     assert_eq!(metric(&metrics, "mks_hints_replayed_total", &[]), keys as f64);
@@ -121,15 +122,15 @@ async fn what_a_dead_node_missed_it_gets_by_hints_and_status_shows_the_debt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_hints_were_dropped_owners_compare_first_and_status_shows_it() {
+async fn dropped_hints_trigger_anti_entropy_and_show_in_the_status() {
     let keys = many();
-    // Nothing is due before tomorrow: it is compared because hints were dropped.
+    // Periodic anti-entropy is a day away, so only the dropped hints can trigger a comparison.
     let limits = "hint_bytes_per_owner_max = 0\nrepairs_max = 0\nsync_period_ms = 86400000";
     let mut cluster = behind(limits, keys).await;
     let address = cluster.node(1).client_address().to_string();
     let to_compare = || {
         let output = mks(&["--addr", &address, "--json", "status"]);
-        let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON for scripts");
+        let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
         status["members"][2]["needs_sync"].as_u64().expect("a number of partitions")
     };
     cluster.eventually("every partition needs a comparison", async |_| to_compare() == 256).await;
@@ -139,15 +140,15 @@ async fn where_hints_were_dropped_owners_compare_first_and_status_shows_it() {
     let begun = std::time::Instant::now();
     bring_back(&mut cluster);
     cluster.eventually("every partition was compared", async |_| to_compare() == 0).await;
-    println!("{keys} keys were mended {:.1} s after the node was started", begun.elapsed().as_secs_f64());
+    println!("{keys} keys were repaired {:.1} s after the node was started", begun.elapsed().as_secs_f64());
     assert_eq!(held(&cluster.node(3).client(), keys, "new").await, keys);
     let metrics = cluster.node(1).metrics();
     assert!(metric(&metrics, "mks_repairs_total", &["cause=\"sync\""]) >= keys as f64 * 0.9, "node 1 sent them");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_mends_the_owner_that_it_finds_behind() {
-    // Without room for hints, and without comparisons before tomorrow, so that only reads can do it.
+async fn read_repair_updates_a_stale_owner() {
+    // With hints and periodic anti-entropy disabled, only read repair is left.
     let mut cluster = behind("hint_bytes_per_owner_max = 0\nsync_period_ms = 86400000", KEYS).await;
     forget_what_needs_sync(&mut cluster);
     bring_back(&mut cluster);
@@ -157,32 +158,32 @@ async fn a_read_mends_the_owner_that_it_finds_behind() {
         let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
         assert_eq!(client.get(request).await.map(text).expect("all owners answer").as_deref(), Some("new"));
     }
-    // Node 3 is not read before: what it finds behind at itself it would mend at once. Absent is what it was killed
-    // too early for, as two of three had acknowledged.
+    // Don't read through node 3 yet: as the coordinator, it would repair itself. A key is absent on node 3 if the node
+    // was killed before it stored the first write.
     cluster
-        .eventually("node 1 has mended what its reads found behind", async |cluster| {
+        .eventually("node 1 has sent the read repairs", async |cluster| {
             let metrics = cluster.node(1).metrics();
             let mended = |cause: &str| metric(&metrics, "mks_repairs_total", &[&format!("cause=\"{cause}\"")]);
             mended("stale") + mended("absent") >= KEYS as f64 * 0.95
         })
         .await;
     cluster
-        .eventually("node 3 has what was sent", async |cluster| {
+        .eventually("node 3 has stored the repairs", async |cluster| {
             held(&cluster.node(3).client(), KEYS, "new").await == KEYS
         })
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_hints_and_without_a_read_owners_become_equal_by_comparing() {
-    // Neither hints nor repairs, and places whose hints were dropped are forgotten when node 1 restarts.
+async fn anti_entropy_alone_makes_the_owners_converge() {
+    // Hints and read repair are disabled, and the restart of node 1 clears its list of partitions with dropped hints.
     let limits = "hint_bytes_per_owner_max = 0\nrepairs_max = 0\nsync_period_ms = 2000\nsync_quiet_ms = 200";
     let mut cluster = behind(limits, KEYS).await;
     forget_what_needs_sync(&mut cluster);
     bring_back(&mut cluster);
-    // No read before all of it is there: the figures alone say so.
+    // Watch only the metrics, so that no read happens before anti-entropy is done.
     cluster
-        .eventually("comparisons brought node 3 what it missed", async |cluster| {
+        .eventually("anti-entropy has sent node 3 the missed writes", async |cluster| {
             let of = |id: u64, name: &str| metric(&cluster.node(id).metrics(), name, &[]);
             let sent = of(1, "mks_sync_records_sent_total") + of(2, "mks_sync_records_sent_total");
             sent + of(3, "mks_sync_records_received_total") >= KEYS as f64
@@ -203,7 +204,7 @@ async fn without_hints_and_without_a_read_owners_become_equal_by_comparing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repair_on_demand_mends_now_what_the_schedule_would_mend_some_day() {
+async fn a_manual_repair_does_not_wait_for_periodic_anti_entropy() {
     let limits = "hint_bytes_per_owner_max = 0\nrepairs_max = 0\nsync_period_ms = 86400000";
     let mut cluster = behind(limits, KEYS).await;
     forget_what_needs_sync(&mut cluster);
@@ -215,16 +216,16 @@ async fn a_repair_on_demand_mends_now_what_the_schedule_would_mend_some_day() {
     assert_eq!(strange.status, 1, "{strange:?}");
 }
 
-/// A sloppy put through `node`, as the command line has it: owners and other nodes that hold it.
+/// Runs `mks put --sloppy` through `node`. Returns the number of owners and of fallback nodes that stored the write.
 fn sloppy_put(cluster: &Cluster, node: u64, name: &str) -> (u64, u64) {
     let address = cluster.node(node).client_address().to_string();
     let output = mks(&["--addr", &address, "--json", "put", name, "kept", "--sloppy", "--deadline", "10s"]);
     assert_eq!(output.status, 0, "{output:?}");
-    let written: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON for scripts");
+    let written: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
     (written["acks"].as_u64().unwrap(), written["hints"].as_u64().unwrap())
 }
 
-/// Owners of a key, and everybody else.
+/// The owners of a key, and the other nodes.
 async fn owners_and_others(cluster: &Cluster, name: &str) -> (Vec<u64>, Vec<u64>) {
     let ask = |mut admin: AdminClient<Channel>| {
         let request = RingRequest { key: Some(key("", name.to_owned())) };
@@ -237,11 +238,11 @@ async fn owners_and_others(cluster: &Cluster, name: &str) -> (Vec<u64>, Vec<u64>
 }
 
 async fn promised(client: &Client) -> u64 {
-    client.members().await.expect("a node that runs says who is there").iter().map(|m| m.hints_counted).sum()
+    client.members().await.expect("a running node lists the members").iter().map(|m| m.hints_counted).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sloppy_write_outlives_the_absence_of_all_owners_and_a_kill_of_those_who_stood_in() {
+async fn a_sloppy_write_survives_with_all_owners_down_and_the_fallback_nodes_killed() {
     let mut cluster = Cluster::of(5);
     let (owners, others) = owners_and_others(&cluster, "sloppy").await;
     owners.iter().for_each(|owner| cluster.node_mut(*owner).kill());
@@ -254,10 +255,10 @@ async fn a_sloppy_write_outlives_the_absence_of_all_owners_and_a_kill_of_those_w
         "--deadline",
         "1s",
     ]);
-    assert_ne!(strict.status, 0, "no owner is there: {strict:?}");
-    // Gossip needs a moment to find them dead; until then a write may be handed to one of them in vain.
+    assert_ne!(strict.status, 0, "all owners are down: {strict:?}");
+    // Until gossip reports the owners as down, the node may forward the write to a dead owner.
     cluster
-        .eventually("the owners seem dead", async |cluster| {
+        .eventually("the owners are reported down", async |cluster| {
             let members = cluster.node(others[0]).client().members().await.unwrap();
             members.iter().filter(|member| !member.alive).count() == 3
         })
@@ -270,7 +271,7 @@ async fn a_sloppy_write_outlives_the_absence_of_all_owners_and_a_kill_of_those_w
     owners.iter().for_each(|owner| cluster.node_mut(*owner).start());
     cluster.wait_ready();
     cluster
-        .eventually("the owners have it", async |cluster| {
+        .eventually("the owners have the write", async |cluster| {
             cluster
                 .node(owners[0])
                 .client()
@@ -280,7 +281,7 @@ async fn a_sloppy_write_outlives_the_absence_of_all_owners_and_a_kill_of_those_w
         })
         .await;
     cluster
-        .eventually("nothing is owed any more", async |cluster| {
+        .eventually("all hints are delivered", async |cluster| {
             promised(&cluster.node(others[0]).client()).await + promised(&cluster.node(others[1]).client()).await == 0
         })
         .await;
@@ -288,7 +289,7 @@ async fn a_sloppy_write_outlives_the_absence_of_all_owners_and_a_kill_of_those_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_of_three_have_nobody_to_stand_in_and_say_so() {
+async fn a_sloppy_write_fails_if_there_is_no_fallback_node() {
     let mut cluster = Cluster::of(3);
     cluster.node_mut(2).kill();
     cluster.node_mut(3).kill();
@@ -298,12 +299,13 @@ async fn three_nodes_of_three_have_nobody_to_stand_in_and_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_data_directory_was_deleted_is_refused_with_what_to_do() {
+async fn a_node_whose_data_directory_was_deleted_is_refused_with_advice() {
     let mut cluster = Cluster::of(3);
     write_all(&cluster.node(1).client(), KEYS, "old").await;
     cluster.node_mut(3).kill();
-    std::fs::remove_dir_all(cluster.node(3).data_dir()).expect("the test owns it");
-    // An id stays with its directory: what this one had promised is gone, and nobody must take it for what it was.
+    std::fs::remove_dir_all(cluster.node(3).data_dir()).expect("the data directory is removed");
+    // A node id is tied to its data directory. The node has lost acknowledged writes, so it must not rejoin with its
+    // old id.
     let log = cluster.node_mut(3).start_refused();
     assert!(log.contains("another data directory") && log.contains("an unused id"), "{log}");
     assert_eq!(cluster.node(2).client().get_text(&name(7)).await.unwrap().as_deref(), Some("old"));

@@ -1,5 +1,5 @@
-//! Resolvers that merge siblings for readers: nothing that was written is missing in what they make of it, and what
-//! a reader writes after that takes the place of all of it.
+//! Resolvers that merge siblings at read. The merged value includes every write, and a write with the read's context
+//! supersedes all siblings.
 
 use crate::containment::{others, unnoticed};
 use crate::plugins::{build_as, folder};
@@ -20,14 +20,14 @@ async fn write_to(client: &Client, key: Key, value: &str, context: &Bytes) {
     client.put(PutRequest { options, ..put_request(key, value.to_owned()) }).await.unwrap();
 }
 
-/// Two clients that know nothing of one another write at the same time, through two nodes.
+/// Writes two values concurrently and without a context, through nodes 1 and 2.
 async fn write_both(cluster: &Cluster, keyspace: &str, values: [&str; 2]) {
     let clients = [1, 2].map(|id| cluster.node(id).client());
     let (nothing, [one, other]) = (Bytes::new(), values);
     tokio::join!(write(&clients[0], keyspace, one, &nothing), write(&clients[1], keyspace, other, &nothing));
 }
 
-/// What a reader gets through a node: all versions, and the context.
+/// Reads through node `id`. Returns the sorted values of all versions, and the context.
 async fn read(cluster: &Cluster, id: u64, keyspace: &str) -> (Vec<String>, Bytes) {
     let found = cluster.node(id).client().get_siblings(get_request(key(keyspace, "k"))).await.unwrap();
     let mut versions = texts(found.versions);
@@ -35,7 +35,7 @@ async fn read(cluster: &Cluster, id: u64, keyspace: &str) -> (Vec<String>, Bytes
     (versions, found.context)
 }
 
-/// Waits until all nodes merge a keyspace with a resolver, and says that it is causal.
+/// Waits until all nodes list the keyspace as causal and with this resolver.
 async fn merged_by(cluster: &Cluster, keyspace: &str, resolver: &str) {
     for id in 1..=3 {
         let merges = async |cluster: &Cluster| {
@@ -48,7 +48,7 @@ async fn merged_by(cluster: &Cluster, keyspace: &str, resolver: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn carts_are_merged_for_readers_and_a_write_with_that_context_takes_the_place_of_all_of_them() {
+async fn a_read_merges_carts_and_a_write_with_its_context_supersedes_them() {
     let cluster = Cluster::of(3);
     done(&ask(&cluster, 1, &["keyspace", "create", "carts", "--resolver", "cart-merge"]));
     merged_by(&cluster, "carts", "cart-merge").await;
@@ -68,12 +68,12 @@ async fn carts_are_merged_for_readers_and_a_write_with_that_context_takes_the_pl
     assert_eq!(web.status, 200, "{web:?}");
     assert!(web.text().ends_with("1 bread\n3 milk\n1 tea\n") && web.text().contains("mks-context: "), "{web:?}");
 
-    // One version alone is shown as it was written, so it is alone.
+    // A single version is returned as written, without the merge's final newline. So no sibling is left.
     write(&cluster.node(3).client(), "carts", "3 milk", &context).await;
     for id in 1..=3 {
         assert_eq!(read(&cluster, id, "carts").await.0, ["3 milk"], "through node {id}");
     }
-    // What is no cart is not merged, and not lost.
+    // A value that is not a cart is not merged, and stays as a sibling.
     write(&cluster.node(1).client(), "carts", "a text", &Bytes::new()).await;
     let (versions, context) = read(&cluster, 2, "carts").await;
     assert_eq!(versions, ["3 milk", "a text"]);
@@ -82,7 +82,7 @@ async fn carts_are_merged_for_readers_and_a_write_with_that_context_takes_the_pl
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_dead_node_missed_takes_part_in_what_is_read_through_it() {
+async fn a_read_through_a_restarted_node_merges_the_writes_that_it_missed() {
     let mut cluster = Cluster::of(3);
     done(&ask(&cluster, 1, &["keyspace", "create", "carts", "--resolver", "cart-merge"]));
     merged_by(&cluster, "carts", "cart-merge").await;
@@ -96,13 +96,13 @@ async fn what_a_dead_node_missed_takes_part_in_what_is_read_through_it() {
     }
 }
 
-/// Components as an author would have built them.
+/// Resolvers built from the plugin template.
 struct Built {
     lines: PathBuf,
-    /// Version 0.2.0 of the same name: the last line first.
+    /// Version 0.2.0 of `lines`, which puts the last line first.
     reversed: PathBuf,
-    /// Traps when it sees one line, and answers with more than it may when it sees another one; no history of the law
-    /// check has them.
+    /// Traps on the line [`POISON`], and returns an oversized value on the line [`FLOOD`]. The law check generates
+    /// neither line.
     fragile: PathBuf,
 }
 
@@ -137,7 +137,7 @@ fn built() -> Result<Built, String> {
     })
 }
 
-/// Lets the resolver fail on four more keys.
+/// Makes the resolver fail on four more keys.
 async fn flood_others(client: &Client) {
     for number in 1..5 {
         let other = key("lists", format!("flood {number}"));
@@ -150,10 +150,10 @@ async fn flood_others(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_resolver_merges_is_upgraded_and_rolled_back_and_a_failing_one_leaves_siblings_to_readers() {
+async fn a_merging_resolver_is_upgraded_and_its_failures_keep_all_siblings() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_users_resolver_merges_is_upgraded_and_rolled_back", &reason),
+        Err(reason) => return skipped("a_merging_resolver_is_upgraded_and_its_failures_keep_all_siblings", &reason),
     };
     let cluster = Cluster::of(3);
     for component in [&built.lines, &built.reversed, &built.fragile] {
@@ -174,10 +174,10 @@ async fn a_users_resolver_merges_is_upgraded_and_rolled_back_and_a_failing_one_l
     done(&ask(&cluster, 2, &["plugin", "shadow", "lines@0.2.0", "--keyspace", "lists"]));
     for id in 1..=3 {
         let differs = async |cluster: &Cluster| {
-            assert_eq!(read(cluster, id, "lists").await.0, ["bread\nmilk\ntea"], "whatever shadows it");
+            assert_eq!(read(cluster, id, "lists").await.0, ["bread\nmilk\ntea"], "the shadow has no effect");
             shown(cluster, id, "lines@0.2.0").unwrap()["shadows"][0]["differs"].as_u64() > Some(0)
         };
-        cluster.eventually("the other order is seen", differs).await;
+        cluster.eventually("the shadow reports a difference", differs).await;
         let sample = shown(&cluster, id, "lines@0.2.0").unwrap()["shadows"][0]["samples"][0].clone();
         let (ours, theirs) = (&sample["value"]["head"], &sample["shadow_value"]["head"]);
         assert_eq!((ours, theirs), (&"bread\nmilk\ntea".into(), &"tea\nmilk\nbread".into()), "{sample}");
@@ -191,20 +191,20 @@ async fn a_users_resolver_merges_is_upgraded_and_rolled_back_and_a_failing_one_l
     assert_eq!(read(&cluster, 2, "lists").await.0, ["bread\nmilk\ntea"]);
     write(&cluster.node(1).client(), "lists", POISON, &Bytes::new()).await;
     for _ in 0..2 {
-        assert_eq!(read(&cluster, 2, "lists").await.0, ["milk\nbread", "milk\ntea", POISON], "a trap decides nothing");
+        assert_eq!(read(&cluster, 2, "lists").await.0, ["milk\nbread", "milk\ntea", POISON], "a trap keeps siblings");
     }
     write(&cluster.node(3).client(), "lists", FLOOD, &Bytes::new()).await;
     let all = [FLOOD, "milk\nbread", "milk\ntea", POISON];
     for _ in 0..4 {
-        assert_eq!(read(&cluster, 2, "lists").await.0, all, "neither does an answer that is too large");
+        assert_eq!(read(&cluster, 2, "lists").await.0, all, "an oversized result keeps all siblings");
     }
-    assert!(shown(&cluster, 2, "fragile@1.0.0").unwrap()["quarantine"].is_null(), "one key stops no resolver");
+    assert!(shown(&cluster, 2, "fragile@1.0.0").unwrap()["quarantine"].is_null(), "one key causes no quarantine");
     flood_others(&cluster.node(2).client()).await;
     for id in 1..=3 {
         let quarantined = async |cluster: &Cluster| {
             shown(cluster, id, "fragile@1.0.0").is_some_and(|shown| shown["quarantine"].is_object())
         };
-        cluster.eventually("the whole cluster knows", quarantined).await;
+        cluster.eventually("the plugin is quarantined", quarantined).await;
         let warnings = cluster.node(id).client().status().await.unwrap().warnings.join("\n");
         assert!(warnings.contains("reads return all siblings") && warnings.contains("lists"), "{warnings}");
         assert_eq!(read(&cluster, id, "lists").await.0, all, "through node {id}");
@@ -220,6 +220,6 @@ async fn a_users_resolver_merges_is_upgraded_and_rolled_back_and_a_failing_one_l
     write(&cluster.node(3).client(), "lists", &versions[0], &context).await;
     done(&ask(&cluster, 1, &["keyspace", "alter", "lists", "--resolver", "keep-siblings"]));
     merged_by(&cluster, "lists", "keep-siblings").await;
-    assert_eq!(read(&cluster, 1, "lists").await.0, versions, "one version is left of all of them");
+    assert_eq!(read(&cluster, 1, "lists").await.0, versions, "only the merged version is left");
     unnoticed(others, &cluster.node(1).client()).await;
 }

@@ -1,4 +1,4 @@
-//! Nodes join, leave and are replaced, while clients read and write what must not get lost.
+//! Rebalancing: nodes join, leave and are replaced under load, and no write is lost.
 
 use mks_client::Client;
 use mks_proto::v1::Durability;
@@ -7,12 +7,12 @@ use serde_json::Value;
 
 const KEYS: u64 = 60;
 
-/// `mks ARGUMENTS` through node 1, to its end, away from the test's own tasks.
+/// Runs `mks ARGUMENTS` through node 1 on a blocking thread, and asserts that it succeeds.
 async fn done(cluster: &Cluster, arguments: &[&str]) -> Output {
     let address = cluster.node(1).client_address().to_string();
     let arguments: Vec<String> = ["--addr", &address].iter().chain(arguments).map(ToString::to_string).collect();
     let run = move || mks_patiently(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
-    let output = tokio::task::spawn_blocking(run).await.expect("it does not panic");
+    let output = tokio::task::spawn_blocking(run).await.expect("the command does not panic");
     assert_eq!(output.status, 0, "{output:?}");
     output
 }
@@ -22,24 +22,24 @@ pub(crate) async fn node(cluster: &Cluster, arguments: &[&str]) {
     done(cluster, &[&["node"], arguments, &["--wait"]].concat()).await;
 }
 
-/// What `mks --json ARGUMENTS` says.
+/// The output of `mks --json ARGUMENTS`.
 async fn json(cluster: &Cluster, arguments: &[&str]) -> Value {
     let output = done(cluster, &[&["--json"], arguments].concat()).await;
-    serde_json::from_slice(&output.stdout).expect("it was asked for JSON")
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
 }
 
-/// Partitions that each member owns, by node.
+/// The id of each member, and the number of partitions that it owns.
 async fn owned(cluster: &Cluster) -> Vec<(u64, u32)> {
-    let members = cluster.node(1).client().members().await.expect("a node that runs says who is there");
+    let members = cluster.node(1).client().members().await.expect("a running node lists the members");
     members.iter().map(|member| (member.node, member.partitions)).collect()
 }
 
-/// A node that joins, and is seen by node 1.
+/// Starts node `id`, and waits until node 1 sees it alive.
 pub(crate) async fn joined(cluster: &mut Cluster, id: u64) {
     cluster.add(id, &NodeSetup::joiner(&[1])).start();
     cluster.node_mut(id).wait_ready();
     cluster
-        .eventually("gossip has gone round", async |cluster| {
+        .eventually("gossip has converged", async |cluster| {
             let members = cluster.node(1).client().members().await;
             members.is_ok_and(|members| members.iter().any(|member| member.node == id && member.alive))
         })
@@ -53,7 +53,7 @@ async fn a_node_joins_and_another_leaves_under_load_and_no_write_is_lost() {
     let contest = Contest::start(&clients, 2, KEYS);
     contest.writes(100).await;
     joined(&mut cluster, 4).await;
-    assert_eq!(owned(&cluster).await[3], (4, 0), "it owns nothing before it is accepted");
+    assert_eq!(owned(&cluster).await[3], (4, 0), "a node owns nothing before it is accepted");
 
     node(&cluster, &["accept", "4"]).await;
     let all = owned(&cluster).await;
@@ -61,10 +61,10 @@ async fn a_node_joins_and_another_leaves_under_load_and_no_write_is_lost() {
 
     node(&cluster, &["leave", "3"]).await;
     let left = owned(&cluster).await;
-    assert_eq!(left, [(1, 256), (2, 256), (4, 256)], "who has left is no member any more");
+    assert_eq!(left, [(1, 256), (2, 256), (4, 256)], "node 3 is no longer a member");
     contest.writes(50).await;
     let history = contest.stop().await;
-    assert!(history.acknowledged() > 100, "only {} writes: that proves nothing", history.acknowledged());
+    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = [1, 2, 4].map(|id| cluster.node(id).client()).into();
     history.assert_settled(&cluster, &owners).await;
 }
@@ -78,7 +78,7 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
     cluster.node_mut(3).kill();
     joined(&mut cluster, 4).await;
     cluster
-        .eventually("node 3 seems dead", async |cluster| {
+        .eventually("node 3 is reported down", async |cluster| {
             let members = cluster.node(1).client().members().await;
             members.is_ok_and(|members| members.iter().any(|member| member.node == 3 && !member.alive))
         })
@@ -86,15 +86,15 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
     node(&cluster, &["replace", "3", "--by", "4"]).await;
     assert_eq!(owned(&cluster).await, [(1, 256), (2, 256), (4, 256)]);
     let history = contest.stop().await;
-    assert!(history.acknowledged() > 100, "only {} writes: that proves nothing", history.acknowledged());
+    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = [1, 2, 4].map(|id| cluster.node(id).client()).into();
     history.assert_settled(&cluster, &owners).await;
     let log = cluster.node_mut(3).start_refused();
-    assert!(log.contains("left") || log.contains("removed"), "its data is never merged back:\n{log}");
+    assert!(log.contains("left") || log.contains("removed"), "a replaced node can't rejoin:\n{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_three_nodes_to_five_and_back_under_load_nothing_acknowledged_is_lost() {
+async fn scaling_from_three_to_five_nodes_and_back_under_load_loses_no_write() {
     let mut cluster = Cluster::configured(3, "[limits]\nmove_keep_ms = 1000");
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let contest = Contest::start(&clients, 1, KEYS);
@@ -111,7 +111,7 @@ async fn from_three_nodes_to_five_and_back_under_load_nothing_acknowledged_is_lo
         })
         .await;
     cluster
-        .eventually("nobody holds more than its own", async |cluster| {
+        .eventually("former owners have deleted the moved partitions", async |cluster| {
             let moves = json(cluster, &["moves"]).await;
             moves["over"] == true && moves["moves"].as_array().is_some_and(Vec::is_empty)
         })
@@ -119,21 +119,21 @@ async fn from_three_nodes_to_five_and_back_under_load_nothing_acknowledged_is_lo
 
     node(&cluster, &["leave", "4", "5"]).await;
     for id in [4, 5] {
-        assert!(cluster.node_mut(id).wait_exit().success(), "node {id} has done what it was asked for");
+        assert!(cluster.node_mut(id).wait_exit().success(), "node {id} exits cleanly after leaving");
     }
     assert_eq!(owned(&cluster).await, [(1, 256), (2, 256), (3, 256)]);
     let history = contest.stop().await;
     let report = load.stop().await;
     assert!(report.failures.is_empty(), "{} requests failed: {:#?}", report.failures.len(), report.failures);
     let acknowledged = history.acknowledged() + report.acknowledged.len();
-    assert!(acknowledged > 200, "only {acknowledged} writes: that proves nothing");
+    assert!(acknowledged > 200, "too few writes: {acknowledged}");
     history.assert_settled(&cluster, &clients).await;
     for (name, value) in &report.acknowledged {
         let found = cluster.node(1).client().get_text(name).await.expect("all owners are up");
         assert_eq!(found.as_ref(), Some(value), "the acknowledged put of {name}");
     }
     let log = cluster.node_mut(5).start_refused();
-    assert!(log.contains("has left this cluster"), "its data can't come back:\n{log}");
+    assert!(log.contains("has left this cluster"), "a node that has left can't rejoin:\n{log}");
     let events = json(&cluster, &["epoch"]).await["events"].to_string();
     for what in ["n4 was accepted", "change 1 began", "n5 was asked to leave", "n5 has left"] {
         assert!(events.contains(what), "{what}: {events}");
@@ -141,7 +141,7 @@ async fn from_three_nodes_to_five_and_back_under_load_nothing_acknowledged_is_lo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_never_accepted_leaves_as_one_that_was() {
+async fn a_node_that_was_never_accepted_leaves_like_any_other() {
     let mut cluster = Cluster::of(3);
     joined(&mut cluster, 4).await;
     node(&cluster, &["leave", "4"]).await;
@@ -151,11 +151,11 @@ async fn a_node_that_was_never_accepted_leaves_as_one_that_was() {
     assert!(log.contains("n4 has left this cluster, and other nodes hold all its data"), "{log}");
     assert!(cluster.node_mut(4).start_refused().contains("has left this cluster"));
     cluster.node_mut(4).start();
-    assert_eq!(cluster.node_mut(4).wait_exit().code(), Some(7), "its supervisor learns that a restart can't help");
+    assert_eq!(cluster.node_mut(4).wait_exit().code(), Some(7), "the exit code means that a restart can't help");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_asked_for_during_a_change_follows_it() {
+async fn membership_changes_requested_during_a_change_run_after_it() {
     let mut cluster = Cluster::of(3);
     for number in 0..50 {
         cluster.node(1).client().put_text(&format!("key-{number}"), "here").await.expect("three of three");

@@ -1,22 +1,22 @@
-//! Cables are cut under load, and healed: what was acknowledged is there, owners agree, nothing deleted returns. Each
-//! node runs on a host of its own, and who can't reach whom is a rule of the packet filter between them.
+//! Network partitions under load: after healing, acknowledged writes are present, owners agree, and no deleted value is
+//! back. Each node runs in its own network namespace, and packet filter rules cut the links.
 
 use mks_client::Client;
 use mks_tests_cluster::{Carts, Cluster, Contest, History, TextClient as _, definition, skipped};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Few enough that writes of all clients meet on each of them.
+/// Few keys, so that the writes of all clients conflict.
 const KEYS: u64 = 24;
 const WORKERS: usize = 2;
 /// A causal keyspace.
 const CARTS: &str = "carts";
-/// By then a node that can't be reached is known to be away, and requests go around it.
+/// Within this time, the nodes detect an unreachable node and route requests around it.
 const NOTICED: Duration = Duration::from_secs(2);
 
-/// Three nodes on hosts of their own, or `None`, said so, where those can't be made.
+/// Starts three nodes in network namespaces. If there are none, reports `test` as skipped and returns `None`.
 fn three_hosts(test: &str) -> Option<Cluster> {
-    // Comparisons often, so that the end of the test is not the wait for the next one.
+    // Frequent anti-entropy, so that the owners converge soon at the end of the test.
     let often = "[limits]\nsync_period_ms = 2000\nsync_quiet_ms = 200";
     match Cluster::on_hosts(3, |setup| setup.with(often)) {
         Ok(cluster) => Some(cluster),
@@ -35,7 +35,7 @@ async fn seconds(count: u64) {
     tokio::time::sleep(Duration::from_secs(count)).await;
 }
 
-/// Under a load that goes on before and after, node 3 is cut off from the other two: from when until when.
+/// Isolates node 3 for six seconds, with two seconds of load before and after. Returns the time span of the partition.
 async fn isolated(cluster: &mut Cluster) -> Range<Instant> {
     seconds(2).await;
     let cut = Instant::now();
@@ -47,7 +47,7 @@ async fn isolated(cluster: &mut Cluster) -> Range<Instant> {
     cut..healed
 }
 
-/// Everybody is linked to everybody again, and all owners hold what the history allows.
+/// Asserts that all owners converge to a state that the history allows, and that every node is ready.
 async fn assert_whole(cluster: &mut Cluster, history: &History) {
     history.assert_settled(cluster, &clients(cluster)).await;
     for node in cluster.nodes() {
@@ -56,8 +56,8 @@ async fn assert_whole(cluster: &mut Cluster, history: &History) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_cut_off_under_load_and_healed_loses_nothing_and_revives_nothing() {
-    let Some(mut cluster) = three_hosts("a_node_cut_off_under_load_and_healed_loses_nothing_and_revives_nothing")
+async fn isolating_a_node_under_load_loses_and_resurrects_no_value() {
+    let Some(mut cluster) = three_hosts("isolating_a_node_under_load_loses_and_resurrects_no_value")
     else {
         return;
     };
@@ -65,7 +65,7 @@ async fn a_node_cut_off_under_load_and_healed_loses_nothing_and_revives_nothing(
     let Range { start: cut, end: healed } = isolated(&mut cluster).await;
     let history = contest.stop().await;
 
-    // The two that see each other go on; the one that sees nobody acknowledges nothing.
+    // The two connected nodes keep serving. The isolated node acknowledges nothing.
     let late = |at: usize| {
         let span = cut + NOTICED..healed - Duration::from_secs(1);
         history
@@ -80,15 +80,15 @@ async fn a_node_cut_off_under_load_and_healed_loses_nothing_and_revives_nothing(
         late(0),
         late(1)
     );
-    assert!(!late(2).is_empty(), "a node that sees nobody can't have a quorum");
+    assert!(!late(2).is_empty(), "an isolated node has no quorum");
     let acknowledged = history.acknowledged_between(cut + NOTICED, healed);
-    assert!(acknowledged > 100, "only {acknowledged} writes were acknowledged during the cut: that proves nothing");
+    assert!(acknowledged > 100, "too few writes during the partition: {acknowledged}");
     assert_whole(&mut cluster, &history).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_cut_off_under_load_loses_no_sibling_and_brings_none_back() {
-    let Some(mut cluster) = three_hosts("a_node_cut_off_under_load_loses_no_sibling_and_brings_none_back") else {
+async fn isolating_a_node_under_load_loses_and_resurrects_no_sibling() {
+    let Some(mut cluster) = three_hosts("isolating_a_node_under_load_loses_and_resurrects_no_sibling") else {
         return;
     };
     let clients = clients(&cluster);
@@ -101,26 +101,26 @@ async fn a_node_cut_off_under_load_loses_no_sibling_and_brings_none_back() {
     let history = carts.stop().await;
 
     let acknowledged = history.acknowledged_between(cut + NOTICED, healed);
-    assert!(acknowledged > 100, "only {acknowledged} writes were acknowledged during the cut: that proves nothing");
+    assert!(acknowledged > 100, "too few writes during the partition: {acknowledged}");
     let lonely = |(begun, client, _): &&(Instant, usize, String)| *client == 2 && (cut..healed).contains(begun);
-    assert!(history.failures.iter().any(|failure| lonely(&failure)), "a node that sees nobody can't have a quorum");
+    assert!(history.failures.iter().any(|failure| lonely(&failure)), "an isolated node has no quorum");
     let siblings = history.stories.values().flat_map(|story| &story.reads).filter(|read| read.shown.len() > 1);
-    assert!(siblings.count() > 20, "too few reads showed siblings: that proves nothing");
+    assert!(siblings.count() > 20, "too few reads returned siblings");
     history.assert_settled(&cluster, &clients, CARTS).await;
     assert!(cluster.nodes().all(|node| node.running() && node.is_ready()), "all nodes serve");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cables_that_carry_one_way_only_and_shift_about_lose_nothing_and_revive_nothing() {
+async fn changing_asymmetric_partitions_lose_and_resurrect_no_value() {
     let Some(mut cluster) =
-        three_hosts("cables_that_carry_one_way_only_and_shift_about_lose_nothing_and_revive_nothing")
+        three_hosts("changing_asymmetric_partitions_lose_and_resurrect_no_value")
     else {
         return;
     };
     let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
     seconds(1).await;
     let begun = Instant::now();
-    // Speaks and hears nothing; hears and can't speak; a ring of which each edge carries one way.
+    // Node 3 can only send; node 2 can only receive; each link of a ring works one way; nodes 1 and 2 are cut apart.
     let shapes: [&[(u8, u8)]; 4] = [&[(1, 3), (2, 3)], &[(2, 1), (2, 3)], &[(1, 2), (2, 3), (3, 1)], &[(1, 2), (2, 1)]];
     for shape in shapes {
         shape.iter().for_each(|(from, to)| cluster.hosts().cut(*from, *to));
@@ -130,13 +130,13 @@ async fn cables_that_carry_one_way_only_and_shift_about_lose_nothing_and_revive_
     }
     let history = contest.stop().await;
     let acknowledged = history.acknowledged_between(begun, Instant::now());
-    assert!(acknowledged > 100, "only {acknowledged} writes were acknowledged: that proves nothing");
+    assert!(acknowledged > 100, "too few writes: {acknowledged}");
     assert_whole(&mut cluster, &history).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_any_cable_ends_requests_in_time_and_goes_on_when_healed() {
-    let Some(mut cluster) = three_hosts("a_cluster_without_any_cable_ends_requests_in_time_and_goes_on_when_healed")
+async fn with_all_links_cut_requests_meet_their_deadline_and_later_succeed() {
+    let Some(mut cluster) = three_hosts("with_all_links_cut_requests_meet_their_deadline_and_later_succeed")
     else {
         return;
     };

@@ -1,4 +1,4 @@
-//! What plugins cost a cluster that runs, and what clients notice when one goes wrong: figures for people. See
+//! Measures the cost of plugins on a running cluster, and the effect of a failing plugin on client latency. See
 //! `docs/development/benchmarks.md`.
 
 use crate::containment::provoke;
@@ -9,16 +9,16 @@ use mks_tests_cluster::{Cluster, mks};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Versions of one plugin that are installed and never asked.
+/// The number of plugin versions that are installed and never called.
 const IDLE: usize = 8;
 /// Operations per second of clients in another keyspace.
 const RATE: &str = "2000";
-/// How long they are watched for one figure.
+/// The length of one measurement window.
 const WINDOW: &str = "30s";
-/// Figures of quiet times, and of others.
+/// The number of windows with a failing plugin, and also the number without.
 const WINDOWS: usize = 4;
 
-/// As many versions of a resolver as an author would have built them.
+/// Builds `IDLE + 1` versions of one resolver from the plugin template.
 fn many() -> Result<Vec<PathBuf>, String> {
     let (folder, keep) = folder("biggest-figures", "target");
     assert_eq!(mks(&["plugin", "new", "biggest", "--directory", &folder.to_string_lossy()]).status, 0);
@@ -46,7 +46,7 @@ async fn how_soon_a_plugin_is_armed_and_what_it_costs_while_nobody_asks_it() {
     let components = many().expect("this machine builds plugins");
     let cluster = Cluster::of(3);
     let armed_ms = |component: &PathBuf| done(&install(&cluster, 1, component))["ms"].as_u64().unwrap();
-    // What all of them share comes with the first one.
+    // The first install also allocates the memory that all plugins share.
     let first = armed_ms(&components[0]);
     let before = resident_mib(&cluster).await;
     let mut others: Vec<u64> = components[1..].iter().map(armed_ms).collect();
@@ -57,12 +57,12 @@ async fn how_soon_a_plugin_is_armed_and_what_it_costs_while_nobody_asks_it() {
     }
 }
 
-/// The p99 of clients of the keyspace "default", milliseconds.
+/// The p99 latency of clients of the keyspace "default", in milliseconds.
 async fn p99_ms(addresses: &str, more: &[&str]) -> f64 {
     let load = ["bench", "--rate", RATE, "--keys", "10000", "--warmup", "1s", "--duration", WINDOW, "--pids", "none"];
     let seen = json(addresses, &[&load, more].concat()).await;
     assert_eq!(seen["errors"].as_object().map(serde_json::Map::len), Some(0), "{seen}");
-    seen["all"]["p99_us"].as_f64().expect("a figure") / 1e3
+    seen["all"]["p99_us"].as_f64().expect("a number") / 1e3
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,11 @@
-//! A plugin author with nothing but the binary: from an empty folder to a checked component.
+//! The workflow of a plugin author who has only the binary: from an empty folder to a checked component.
 
 use mks_tests_cluster::{Output, mks, mks_patiently, skipped};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
-/// A folder that keeps what a compiler or npm has put there from run to run, and nothing else.
+/// Returns the path for a new plugin folder, and a function that restores its build cache `kept` from the previous run.
+/// All other files of that run are deleted.
 pub(crate) fn folder(name: &str, kept: &str) -> (PathBuf, impl Fn() + use<>) {
     let place = Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins");
     let (folder, aside) = (place.join(name), place.join(format!("{name}.{kept}")));
@@ -27,18 +28,18 @@ pub(crate) fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
-/// Builds the plugin in a folder; `Err` when this machine lacks what that needs.
+/// Builds the plugin in a folder. Returns `Err` if this machine lacks the tools.
 pub(crate) fn build(folder: &str) -> Result<Value, String> {
     let built = mks_patiently(&["plugin", "build", folder, "--json"]);
     let lacks = ["missing here: ", "failed to download", "can't run", "npm install", "network"];
     if built.status != 0 && lacks.iter().any(|words| built.stderr.contains(words)) {
-        return Err(built.stderr.trim().lines().last().unwrap_or("it said nothing").to_owned());
+        return Err(built.stderr.trim().lines().last().unwrap_or("no error output").to_owned());
     }
     assert_eq!(built.status, 0, "{built:?}");
     Ok(json(&built))
 }
 
-/// Builds a plugin under a name and a version, of this source.
+/// Builds `source` as a plugin with this name and version.
 pub(crate) fn build_as(
     folder: &Path,
     file: &str,
@@ -57,7 +58,7 @@ pub(crate) fn build_as(
     Ok(component)
 }
 
-/// Builds a plugin that prints "here" and fails, and returns why, as the check says it.
+/// Builds a plugin that prints "here" and fails. Returns the reason that `mks plugin check` reports.
 pub(crate) fn checked_with(folder: &Path, file: &str, source: &str) -> String {
     std::fs::write(folder.join(file), source).unwrap();
     let component = folder.join("failing.wasm").to_string_lossy().into_owned();
@@ -69,7 +70,7 @@ pub(crate) fn checked_with(folder: &Path, file: &str, source: &str) -> String {
 }
 
 #[test]
-fn a_resolver_in_rust_goes_from_an_empty_folder_to_a_checked_component_and_a_broken_law_is_shown() {
+fn a_rust_resolver_is_created_built_and_checked_against_the_laws() {
     let (folder, keep) = folder("biggest", "target");
     let place = folder.to_string_lossy();
     let made = mks(&["plugin", "new", "biggest", "--directory", &place]);
@@ -78,7 +79,7 @@ fn a_resolver_in_rust_goes_from_an_empty_folder_to_a_checked_component_and_a_bro
     keep();
     let built = match build(&place) {
         Ok(built) => built,
-        Err(reason) => return skipped("a_resolver_in_rust_goes_from_an_empty_folder_to_a_checked_component", &reason),
+        Err(reason) => return skipped("a_rust_resolver_is_created_built_and_checked_against_the_laws", &reason),
     };
     assert_eq!((&built["kind"], &built["name"]), (&"resolver".into(), &"biggest".into()));
     let component = built["file"].as_str().unwrap();
@@ -104,11 +105,11 @@ fn a_resolver_in_rust_goes_from_an_empty_folder_to_a_checked_component_and_a_bro
     let (law, seed) = (&report["laws"]["law"], report["laws"]["seed"].to_string());
     assert!(broken.stderr.contains(&format!("--seed {seed} --cases 1")), "{broken:?}");
     let again = mks(&["plugin", "check", component, "--json", "--seed", &seed, "--cases", "1"]);
-    assert_eq!((again.status, &json(&again)["laws"]["law"]), (1, law), "the seed shows it again: {again:?}");
+    assert_eq!((again.status, &json(&again)["laws"]["law"]), (1, law), "the seed reproduces the failure: {again:?}");
 }
 
 #[test]
-fn what_is_no_component_and_what_is_there_already_are_refused_with_what_to_do() {
+fn invalid_plugin_commands_are_refused_with_advice() {
     let home = tempfile::tempdir().unwrap();
     let path = |name: &str| home.path().join(name).to_string_lossy().into_owned();
     std::fs::write(home.path().join("text.wasm"), "no component").unwrap();
@@ -129,16 +130,16 @@ fn what_is_no_component_and_what_is_there_already_are_refused_with_what_to_do() 
 }
 
 #[test]
-fn a_comparison_shows_the_smallest_conflict_with_two_answers() {
+fn plugin_compare_shows_the_smallest_conflict_with_different_results() {
     let built = crate::plugins_life::built();
     let [biggest, smallest] = match &built {
         Ok(built) => [&built.biggest, &built.smallest].map(|file| file.to_string_lossy()),
-        Err(reason) => return skipped("a_comparison_shows_the_smallest_conflict_with_two_answers", reason),
+        Err(reason) => return skipped("plugin_compare_shows_the_smallest_conflict_with_different_results", reason),
     };
     let differ = mks(&["plugin", "compare", &biggest, &smallest]);
     assert!(differ.status == 1 && differ.stderr.contains("give different answers; to reproduce: "), "{differ:?}");
     assert!(differ.text().contains("the first plugin answers Keep("), "{differ:?}");
     let again = differ.stderr.trim().rsplit_once("mks plugin compare ").unwrap().1;
     let again = mks(&[&["plugin", "compare"], &again.split(' ').collect::<Vec<_>>()[..]].concat());
-    assert_eq!((again.status, again.text()), (1, differ.text()), "the command shows it again");
+    assert_eq!((again.status, again.text()), (1, differ.text()), "the command reproduces the difference");
 }

@@ -1,5 +1,5 @@
-//! The life of a plugin on a running cluster: installed through any node, held by all, used, replaced, lost, and put
-//! away.
+//! The lifecycle of a plugin on a running cluster: installation, distribution, use, upgrade, loss, quarantine and
+//! removal.
 
 use crate::checking::SEALED;
 use crate::containment::{others, unnoticed};
@@ -13,15 +13,16 @@ use std::sync::OnceLock;
 /// The template's rule: the biggest value stays.
 const BIGGEST: &str = "conflict.keep_max_by_key(|version| (version.size, version.written, version.digest))";
 const SMALLEST: &str = "conflict.keep_max_by_key(|version| (!version.size, version.written, version.digest))";
-/// The same winners with other code.
+/// A rule that picks the same winners as [`BIGGEST`], but compiles to a different component.
 const OTHER: &str =
     "conflict.keep_max_by_key(|version| (u64::from(version.size) + 1, version.written, version.digest))";
-/// No history of the law check has values of this size.
+/// A value size that the law check never generates.
 pub(crate) const FRAGILE_BYTES: usize = 31_337;
-/// What it answers depends on how often it was asked.
+/// A nondeterministic rule: its result depends on the number of earlier calls.
 const LAWLESS: &str = "static ASKED: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
         Verdict::Keep(ASKED.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % conflict.len())";
-/// What [`Built::wild`] does when a version has so many bytes, and what is said of it then.
+/// The failure modes of [`Built::wild`]: the value size that triggers the failure, the source code, and a part of the
+/// error message.
 pub(crate) const WAYS: [(usize, &str, &str); 4] = [
     (40_001, "loop {}", "no answer within 20 ms"),
     (40_002, "loop { std::mem::forget(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20))) }", "memory"),
@@ -35,27 +36,27 @@ const DEEPER: &str = "fn deeper(depth: u64) {
     std::hint::black_box(depth);
 }";
 
-/// Components as an author would have built them.
+/// Plugins built from the templates.
 pub(crate) struct Built {
     pub(crate) biggest: PathBuf,
-    /// Version 0.2.0 of the same name.
+    /// Version 0.2.0 of `biggest`, which keeps the smallest value.
     pub(crate) smallest: PathBuf,
-    /// Version 0.1.0 of the same name, and other code.
+    /// A different component with the name and version of `biggest`.
     other: PathBuf,
     /// Traps when a version has [`FRAGILE_BYTES`].
     pub(crate) fragile: PathBuf,
-    /// Never ends when a version has [`FRAGILE_BYTES`].
+    /// Loops forever when a version has [`FRAGILE_BYTES`].
     pub(crate) endless: PathBuf,
-    /// Goes wrong in all of [`WAYS`].
+    /// Has all failure modes in [`FAILURES`].
     pub(crate) wild: PathBuf,
     lawless: PathBuf,
-    /// No code for keyspaces.
+    /// A storage adapter, which a keyspace can't use.
     pub(crate) adapter: PathBuf,
-    /// The same, of [`SEALED`].
+    /// The storage adapter built from `TAGGING_ADAPTER`.
     pub(crate) sealed: PathBuf,
 }
 
-/// Built once for all tests; `Err` when this machine lacks what that needs.
+/// Builds the plugins once for all tests. Returns `Err` if this machine lacks the tools.
 pub(crate) fn built() -> Result<&'static Built, String> {
     static BUILT: OnceLock<Result<Built, String>> = OnceLock::new();
     BUILT.get_or_init(all).as_ref().map_err(Clone::clone)
@@ -93,12 +94,13 @@ fn all() -> Result<Built, String> {
     })
 }
 
-/// What `mks --json` says through one node.
+/// Runs `mks --json ARGUMENTS` through node `id`.
 pub(crate) fn ask(cluster: &Cluster, id: u64, arguments: &[&str]) -> Output {
     let address = cluster.node(id).client_address().to_string();
     mks(&[&["--addr", &address, "--json"], arguments].concat())
 }
 
+/// Asserts that a command succeeded, and parses its JSON output.
 pub(crate) fn done(output: &Output) -> Value {
     assert_eq!(output.status, 0, "{output:?}");
     json(output)
@@ -106,11 +108,11 @@ pub(crate) fn done(output: &Output) -> Value {
 
 pub(crate) fn install(cluster: &Cluster, id: u64, component: &Path) -> Output {
     let address = cluster.node(id).client_address().to_string();
-    // On a busy machine every node takes its time to try and to compile it.
+    // Every node checks and compiles the plugin, which is slow on a busy machine.
     mks_patiently(&["--addr", &address, "--json", "plugin", "install", &component.to_string_lossy(), "--wait", "120s"])
 }
 
-/// Why an installation was refused.
+/// Asserts that a command was refused, and returns the reason code and the message.
 pub(crate) fn refusal(output: &Output) -> (String, String) {
     assert_eq!(output.status, 1, "{output:?}");
     let error: Value = serde_json::from_str(output.stderr.lines().last().unwrap_or_default()).unwrap();
@@ -118,7 +120,7 @@ pub(crate) fn refusal(output: &Output) -> (String, String) {
     (text("reason"), text("message"))
 }
 
-/// A plugin as a node shows it.
+/// The entry of a plugin in `mks plugin list` on node `id`.
 pub(crate) fn shown(cluster: &Cluster, id: u64, plugin: &str) -> Option<Value> {
     let all = done(&ask(cluster, id, &["plugin", "list"]));
     let mut all = all["plugins"].as_array().unwrap().iter();
@@ -129,10 +131,10 @@ fn fingerprint(cluster: &Cluster, id: u64) -> String {
     done(&ask(cluster, id, &["plugin", "list"]))["fingerprint"].as_str().unwrap().to_owned()
 }
 
-/// Waits until all nodes settle a keyspace with a resolver.
+/// Waits until all nodes use `resolver` for the keyspace.
 pub(crate) async fn settled_by(cluster: &Cluster, keyspace: &str, resolver: &str) {
     for id in 1..=3 {
-        let what = format!("node {id} settles {keyspace} with {resolver}");
+        let what = format!("node {id} resolves {keyspace} with {resolver}");
         let settles = async |cluster: &Cluster| {
             let all = done(&ask(cluster, id, &["keyspace", "list"]));
             all.as_array().unwrap().iter().any(|known| known["name"] == keyspace && known["resolver"] == resolver)
@@ -141,7 +143,7 @@ pub(crate) async fn settled_by(cluster: &Cluster, keyspace: &str, resolver: &str
     }
 }
 
-/// Writes each value through another node, and reads what is left through all of them.
+/// Writes each value through a different node, and asserts that all nodes return `winner`.
 pub(crate) async fn contest(cluster: &Cluster, (keyspace, name): (&str, &str), values: &[&str], winner: &str) {
     for (id, value) in (1..).zip(values) {
         let put = put_request(key(keyspace, name.to_owned()), (*value).to_owned());
@@ -153,17 +155,17 @@ pub(crate) async fn contest(cluster: &Cluster, (keyspace, name): (&str, &str), v
     }
 }
 
-/// How many versions of a key there are.
+/// The number of versions that a read through node `id` returns.
 pub(crate) async fn versions(cluster: &Cluster, id: u64, keyspace: &str, name: &str) -> usize {
     let found = cluster.node(id).client().get_siblings(get_request(key(keyspace, name.to_owned()))).await.unwrap();
     found.versions.len()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back_and_removed() {
+async fn a_resolver_is_installed_used_upgraded_rolled_back_and_removed() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_users_resolver_is_installed_settles_conflicts", &reason),
+        Err(reason) => return skipped("a_resolver_is_installed_used_upgraded_rolled_back_and_removed", &reason),
     };
     let cluster = Cluster::of(3);
     let installed = done(&install(&cluster, 2, &built.biggest));
@@ -176,13 +178,13 @@ async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back
         assert_eq!(fingerprint(&cluster, id), fingerprint(&cluster, 1));
     }
     let again = done(&install(&cluster, 1, &built.biggest));
-    assert_eq!(again["armed"], installed["armed"], "the same code again changes nothing");
+    assert_eq!(again["armed"], installed["armed"], "installing the same plugin again changes nothing");
 
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", "biggest"]));
     settled_by(&cluster, "docs", "biggest@0.1.0").await;
     contest(&cluster, ("docs", "a"), &["a long value", "short", "also short"], "a long value").await;
     let here = shown(&cluster, 1, "biggest@0.1.0").unwrap();
-    assert!(here["here"]["conflicts"].as_u64().unwrap() > 0, "it was asked: {here}");
+    assert!(here["here"]["conflicts"].as_u64().unwrap() > 0, "the resolver was called: {here}");
     assert_eq!((&here["here"]["failures"], &here["keyspaces"][0]), (&0.into(), &"docs".into()));
 
     assert_eq!(refusal(&ask(&cluster, 3, &["plugin", "remove", "biggest"])).0, "PLUGIN_USED");
@@ -202,7 +204,7 @@ async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back
             let left = cluster.node(id).data_dir().join("plugins/components").read_dir().unwrap().count();
             shown(cluster, id, "biggest@0.2.0").is_none() && left == 1
         };
-        cluster.eventually("its code is gone from all disks", gone).await;
+        cluster.eventually("the component is deleted from disk", gone).await;
     }
     let told = done(&ask(&cluster, 1, &["epoch"])).to_string();
     for what in ["biggest@0.1.0 was installed through n2", "biggest@0.2.0 is armed", "biggest@0.2.0 was removed"] {
@@ -211,10 +213,10 @@ async fn a_users_resolver_is_installed_settles_conflicts_is_upgraded_rolled_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_away_is_waited_for_and_catches_up_and_of_two_codes_of_one_name_one_is_taken() {
+async fn one_of_two_racing_installs_wins_and_arming_waits_for_a_down_node() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_node_that_is_away_is_waited_for_and_catches_up", &reason),
+        Err(reason) => return skipped("one_of_two_racing_installs_wins_and_arming_waits_for_a_down_node", &reason),
     };
     let mut cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -235,7 +237,7 @@ async fn a_node_that_is_away_is_waited_for_and_catches_up_and_of_two_codes_of_on
         assert_eq!(waits.status, 4, "{waits:?}");
         waits.stderr.contains("node 3 does not have it") && json(&waits)["waits"] == serde_json::json!([3])
     };
-    cluster.eventually("the others have it, and only node 3 is waited for", waits).await;
+    cluster.eventually("arming waits only for node 3", waits).await;
     let early = refusal(&ask(&cluster, 2, &["keyspace", "create", "docs", "--resolver", "biggest@0.2.0"]));
     assert!(early.0 == "NOT_ARMED" && early.1.contains("n3"), "{early:?}");
 
@@ -243,27 +245,27 @@ async fn a_node_that_is_away_is_waited_for_and_catches_up_and_of_two_codes_of_on
     cluster.wait_ready();
     let armed =
         async |cluster: &Cluster| shown(cluster, 3, "biggest@0.2.0").is_some_and(|shown| shown["armed"].is_u64());
-    cluster.eventually("the node that was away has it too", armed).await;
+    cluster.eventually("the restarted node has the plugin", armed).await;
     done(&ask(&cluster, 3, &["keyspace", "create", "docs", "--resolver", "biggest@0.2.0"]));
     settled_by(&cluster, "docs", "biggest@0.2.0").await;
     contest(&cluster, ("docs", "a"), &["a long value", "short", "also short"], "short").await;
     assert_eq!(fingerprint(&cluster, 3), fingerprint(&cluster, 1));
 
-    // What is removed meanwhile, it removes when it is back.
+    // A plugin that is removed while a node is down is deleted when that node restarts.
     cluster.node_mut(3).kill();
     done(&ask(&cluster, 1, &["plugin", "remove", "biggest@0.1.0"]));
     cluster.node_mut(3).start();
     cluster.wait_ready();
     let gone = async |cluster: &Cluster| fingerprint(cluster, 3) == fingerprint(cluster, 1);
-    cluster.eventually("its code is gone from the disk of node 3 too", gone).await;
+    cluster.eventually("node 3 has deleted the component", gone).await;
     unnoticed(others, &cluster.node(3).client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_or_damaged_plugin_directory_is_filled_by_the_other_nodes() {
+async fn a_lost_or_corrupt_plugin_directory_is_restored_from_other_nodes() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_lost_or_damaged_plugin_directory_is_filled_by_the_other_nodes", &reason),
+        Err(reason) => return skipped("a_lost_or_corrupt_plugin_directory_is_restored_from_other_nodes", &reason),
     };
     let mut cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -305,7 +307,7 @@ async fn a_lost_or_damaged_plugin_directory_is_filled_by_the_other_nodes() {
         cluster.eventually(&format!("node 3 has both again ({way})"), back).await;
         assert!(metric_sum(&cluster.node(3).metrics(), "mks_plugin_fetched_bytes_total", &[]) > 10_000.0, "{way}");
         contest(&cluster, ("docs", name), &["a long value", "short", "also short"], "a long value").await;
-        // What was compared while it had no code is compared once more.
+        // Repeat the comparisons that ran while node 3 lacked the plugin.
         drop(mks_repair(cluster.node(3)));
         assert_eq!(cluster.node(3).client().status().await.unwrap().warnings, [""; 0], "{way}");
     }
@@ -313,10 +315,10 @@ async fn a_lost_or_damaged_plugin_directory_is_filled_by_the_other_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn code_that_no_node_has_any_more_decides_nothing_and_moves_nothing_until_it_is_installed_again() {
+async fn a_plugin_lost_on_all_nodes_suspends_resolving_until_it_is_reinstalled() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("code_that_no_node_has_any_more_decides_nothing", &reason),
+        Err(reason) => return skipped("a_plugin_lost_on_all_nodes_suspends_resolving_until_it_is_reinstalled", &reason),
     };
     let mut cluster = Cluster::of(3);
     done(&install(&cluster, 1, &built.biggest));
@@ -332,12 +334,12 @@ async fn code_that_no_node_has_any_more_decides_nothing_and_moves_nothing_until_
         let warnings = cluster.node(2).client().status().await.unwrap().warnings.join("\n");
         warnings.contains("PLUGIN_DRIFT") && warnings.contains("biggest@0.1.0") && warnings.contains("docs")
     };
-    cluster.eventually("status says what is missing, and for whom", drifts).await;
+    cluster.eventually("the status names the missing plugin and its keyspace", drifts).await;
     for (id, value) in [(1, "a long value"), (2, "short")] {
         let put = put_request(key("docs", "a"), value);
         cluster.node(id).client().put(put).await.unwrap();
     }
-    assert_eq!(versions(&cluster, 3, "docs", "a").await, 2, "nobody decides without the code");
+    assert_eq!(versions(&cluster, 3, "docs", "a").await, 2, "without the plugin, both versions are kept");
     let repaired = mks_repair(cluster.node(1));
     assert_eq!((&repaired["clean"], &repaired["mended"]), (&0.into(), &0.into()), "{repaired}");
     assert!(repaired["plugin_drift"].as_u64().unwrap() > 0, "{repaired}");
@@ -347,15 +349,15 @@ async fn code_that_no_node_has_any_more_decides_nothing_and_moves_nothing_until_
         let ready = |id| shown(cluster, id, "biggest@0.1.0").is_some_and(|shown| shown["here"]["ready"] == true);
         (1..=3).all(ready)
     };
-    cluster.eventually("all have it again", works).await;
+    cluster.eventually("all nodes have the plugin again", works).await;
     contest(&cluster, ("docs", "a"), &["the longest value of all", "tiny", "small"], "the longest value of all").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_resolver_that_agrees_with_itself_is_refused_with_the_reason_and_leaves_nothing() {
+async fn an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("what_is_no_resolver_that_agrees_with_itself_is_refused", &reason),
+        Err(reason) => return skipped("an_invalid_resolver_is_refused_with_the_reason_and_leaves_no_files", &reason),
     };
     let cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -388,23 +390,23 @@ async fn what_is_no_resolver_that_agrees_with_itself_is_refused_with_the_reason_
         let at = eighth * whole.len() / 8 + 3;
         bytes[at] ^= 0x10;
         let (reason, message) = refusal(&install(&cluster, 2, &file("flipped.wasm", &bytes)));
-        // What still loads calls itself what the whole one does.
+        // A corrupted component that still loads has the name and version of the original, so it fails with EXISTS.
         assert!(["BAD_PLUGIN", "LAWLESS", "EXISTS"].contains(&&*reason), "byte {at}: {reason} {message}");
     }
     for id in 1..=3 {
         let known = done(&ask(&cluster, id, &["plugin", "list"]));
         assert_eq!(known["plugins"].as_array().map(Vec::len), Some(1), "{known}");
         let files = cluster.node(id).data_dir().join("plugins/components").read_dir().unwrap().count();
-        assert_eq!(files, 1, "node {id} keeps nothing of what was refused");
+        assert_eq!(files, 1, "node {id} keeps no refused component");
     }
     unnoticed(others, &cluster.node(1).client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_resolver_that_keeps_trapping_is_quarantined_everywhere_by_one_entry_and_nothing_is_lost() {
+async fn a_resolver_that_keeps_trapping_is_quarantined_and_loses_no_version() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_resolver_that_keeps_trapping_is_quarantined_everywhere", &reason),
+        Err(reason) => return skipped("a_resolver_that_keeps_trapping_is_quarantined_and_loses_no_version", &reason),
     };
     let cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -420,24 +422,24 @@ async fn a_resolver_that_keeps_trapping_is_quarantined_everywhere_by_one_entry_a
             let put = put_request(key("docs", name.clone()), value.to_owned());
             cluster.node(1 + number % 3).client().put(put).await.unwrap();
         }
-        assert_eq!(versions(&cluster, 1, "docs", &name).await, 2, "a trap decides nothing");
+        assert_eq!(versions(&cluster, 1, "docs", &name).await, 2, "a trap keeps both versions");
     }
     for id in 1..=3 {
         let quarantined = async |cluster: &Cluster| {
             shown(cluster, id, "fragile@1.0.0").is_some_and(|shown| shown["quarantine"].is_object())
         };
-        cluster.eventually("the whole cluster knows", quarantined).await;
+        cluster.eventually("the plugin is quarantined", quarantined).await;
     }
     let reason = shown(&cluster, 2, "fragile@1.0.0").unwrap()["quarantine"]["reason"].to_string();
     assert!(reason.contains("5 failures within a minute"), "{reason}");
     let events = done(&ask(&cluster, 2, &["epoch"]));
     let said = |event: &&Value| event["what"].as_str().unwrap().contains("was quarantined by");
     let times: Vec<&Value> = events["events"].as_array().unwrap().iter().filter(said).collect();
-    assert!(times.len() == 1 && times[0]["times"] == 1, "one entry for all: {times:?}");
+    assert!(times.len() == 1 && times[0]["times"] == 1, "one entry for all nodes: {times:?}");
     let warnings = cluster.node(3).client().status().await.unwrap().warnings.join("\n");
     assert!(warnings.contains("quarantine") && warnings.contains("docs"), "{warnings}");
 
-    // What it would have settled is kept; other keyspaces do not notice.
+    // During the quarantine, conflicting versions are kept. Other keyspaces are not affected.
     unnoticed(others, &cluster.node(2).client()).await;
     for (id, value) in [(1, "a long value"), (2, "short")] {
         cluster.node(id).client().put(put_request(key("docs", "after"), value)).await.unwrap();

@@ -3,7 +3,7 @@
 use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, curl, mks_at};
 
 #[test]
-fn nodes_with_the_same_settings_form_one_cluster_although_the_first_joins_itself_under_another_name() {
+fn nodes_with_identical_settings_form_a_cluster_although_a_seed_is_an_alias() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let node = cluster.add(id, &NodeSetup { expect: 3, ..NodeSetup::joiner(&[1, 2, 3]) });
@@ -16,7 +16,7 @@ fn nodes_with_the_same_settings_form_one_cluster_although_the_first_joins_itself
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_leaves_serves_on_while_it_is_no_longer_ready() {
+async fn a_leaving_node_keeps_serving_after_it_stops_being_ready() {
     let mut cluster = Cluster::of(3);
     cluster.add(4, &NodeSetup::joiner(&[1])).set_arguments(&["--set=node.drain_ms=600000"]);
     cluster.node_mut(4).start();
@@ -28,5 +28,5 @@ async fn a_node_that_leaves_serves_on_while_it_is_no_longer_ready() {
     cluster.eventually("node 4 drains", drains).await;
     cluster.node(4).client().put_text("key", "served").await.unwrap();
     mks(&["node", "accept", "4"]);
-    cluster.eventually("it is ready when it stays", async |cluster| cluster.node(4).is_ready()).await;
+    cluster.eventually("node 4 is ready again", async |cluster| cluster.node(4).is_ready()).await;
 }

@@ -1,14 +1,14 @@
-//! What must not end a process: a log that takes no line, and signals that mean nothing to a node.
+//! A node survives a log that can't be written, and signals that are not meant to stop it.
 
 use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_at, mks_binary};
 use std::fs::File;
 use std::io::{PipeReader, Write as _, pipe};
 use std::process::{Command, Stdio};
 
-/// Bytes that a pipe holds.
+/// The capacity of a pipe.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// A pipe that takes nothing more, as that of a log reader which is paused.
+/// A full pipe, as if the reader of the log were paused.
 fn full_pipe() -> (PipeReader, Stdio) {
     let (reader, mut writer) = pipe().unwrap();
     writer.write_all(&[b'.'; PIPE_BYTES]).unwrap();
@@ -21,7 +21,7 @@ fn one_node() -> Cluster {
     cluster
 }
 
-/// The node starts, serves through these signals, and stops when it is asked to.
+/// Asserts that a node with this stderr starts, keeps serving after harmless signals, and stops cleanly.
 async fn lives(stderr: Stdio) {
     let mut cluster = one_node();
     cluster.node_mut(1).start_logging_to(stderr);
@@ -35,25 +35,25 @@ async fn lives(stderr: Stdio) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_lives_on_when_the_reader_of_its_log_is_gone() {
+async fn a_node_survives_a_closed_log_pipe() {
     let (reader, writer) = pipe().unwrap();
     drop(reader);
     lives(writer.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_lives_on_when_the_reader_of_its_log_is_paused() {
+async fn a_node_survives_a_full_log_pipe() {
     let (_reader, stderr) = full_pipe();
     lives(stderr).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_lives_on_when_the_disk_of_its_log_is_full() {
+async fn a_node_survives_a_full_log_disk() {
     lives(File::options().write(true).open("/dev/full").unwrap().into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_can_not_start_ends_although_nothing_reads_why() {
+async fn a_node_that_cannot_start_exits_although_its_log_pipe_is_full() {
     let mut cluster = one_node();
     cluster.node_mut(1).configure("[node]\nid = \"one\"");
     let (_reader, stderr) = full_pipe();
@@ -62,7 +62,7 @@ async fn a_node_that_can_not_start_ends_although_nothing_reads_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_ends_quietly_when_its_reader_has_seen_enough() {
+async fn a_command_exits_quietly_when_its_stdout_is_closed() {
     let mut cluster = one_node();
     cluster.node_mut(1).start();
     cluster.wait_ready();

@@ -1,6 +1,6 @@
-//! What is deleted leaves the disks, and comes back from nowhere.
+//! Tombstone GC: deleted keys are removed from all disks, and are never resurrected.
 //!
-//! These open the data directory of nodes that have ended, as their next start would.
+//! These tests open the data directories of stopped nodes, as their next start would.
 
 use bytes::Bytes;
 use mks_client::{Client, get_request, key};
@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 const KEYS: usize = 300;
-/// Keys of the measurement; `MKS_PURGE_KEYS` says otherwise.
+/// The number of keys in the measurement. `MKS_PURGE_KEYS` overrides it.
 const MEASURED_KEYS: usize = 20_000;
 /// Items of one batch.
 const BATCH_ITEMS: usize = 500;
@@ -23,7 +23,7 @@ fn name(i: usize) -> String {
     format!("gone-{i:07}")
 }
 
-/// Puts (or deletes) all keys, with all owners.
+/// Puts `value` to all keys, or deletes them if it is `None`, with the write quorum `w`.
 async fn write(client: &Client, keys: usize, value: Option<&str>, w: u32) {
     let all: Vec<usize> = (0..keys).collect();
     for part in all.chunks(BATCH_ITEMS) {
@@ -34,21 +34,21 @@ async fn write(client: &Client, keys: usize, value: Option<&str>, w: u32) {
         };
         let options = WriteOptions { w: Some(w), deadline_ms: Some(20_000), ..WriteOptions::default() };
         let request = BatchRequest { items: part.iter().map(item).collect(), options: Some(options) };
-        let response = client.batch(request).await.expect("enough owners are there");
+        let response = client.batch(request).await.expect("enough owners are up");
         let written = |result: &BatchResult| matches!(result.result, Some(Outcome::Written(_)));
         assert!(response.results.len() == part.len() && response.results.iter().all(written), "{response:?}");
     }
 }
 
-/// What `mks status` says of seals, as scripts see it.
+/// The tombstone GC section of `mks --json status`.
 fn seals(node: &Node) -> serde_json::Value {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "status"]);
     assert_eq!(output.status, 0, "{output:?}");
-    let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON for scripts");
+    let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
     status["seals"].clone()
 }
 
-/// The next epoch begins: any change that all agree on does that.
+/// Starts the next epoch, as any configuration change does.
 fn advance(node: &Node) {
     let output = mks(&["--addr", &node.client_address().to_string(), "keyspace", "alter", "default", "--w", "2"]);
     assert_eq!(output.status, 0, "{output:?}");
@@ -56,7 +56,7 @@ fn advance(node: &Node) {
 
 fn epoch(node: &Node) -> u64 {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "epoch"]);
-    let epochs: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON for scripts");
+    let epochs: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
     epochs["epoch"].as_u64().expect("a number")
 }
 
@@ -68,28 +68,28 @@ fn purged(node: &Node) -> f64 {
     metric(&node.metrics(), "mks_tombstones_purged_total", &[])
 }
 
-/// Records, and notes of tombstones, that lie on the disk of a node that has ended.
+/// Counts the records and the tombstone index entries on the disk of a stopped node.
 fn left(node: &mut Node) -> (usize, usize) {
     assert!(!node.running());
     let options = Options { directory: node.data_dir().join("store"), ..Options::default() };
-    let store = mks_store::open(&options).expect("a whole store");
+    let store = mks_store::open(&options).expect("the store opens");
     let (mut records, mut notes) = (0, 0);
     let scanned = store.scan(Table::Records, &[], None, &mut |_, _| {
         records += 1;
         ControlFlow::Continue(())
     });
-    scanned.expect("it can be read");
+    scanned.expect("the scan succeeds");
     let scanned = store.scan(Table::Digests, MARKS_SPAN.1, None, &mut |key, _| {
         notes += usize::from(read_note_key(key).is_some());
         ControlFlow::Continue(())
     });
-    scanned.expect("it can be read");
+    scanned.expect("the scan succeeds");
     (records, notes)
 }
 
 async fn wait_purged(cluster: &Cluster, deleted_in: u64) {
     cluster
-        .eventually("all partitions are sealed, and purged on every node", async |cluster| {
+        .eventually("every node has advanced its watermarks and purged", async |cluster| {
             [1, 2, 3].iter().all(|id| {
                 let node = cluster.node(*id);
                 sealed(node) >= deleted_in as f64 && metric(&node.metrics(), "mks_purging_partitions", &[]) == 0.0
@@ -99,13 +99,13 @@ async fn wait_purged(cluster: &Cluster, deleted_in: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_deleted_in_one_epoch_is_on_no_disk_two_epochs_later() {
+async fn tombstones_are_purged_from_all_disks_after_two_epochs() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     write(&client, KEYS, Some("value"), 3).await;
     write(&client, KEYS, None, 3).await;
     let deleted_in = epoch(cluster.node(1));
-    assert_eq!(purged(cluster.node(1)), 0.0, "nothing goes before its epoch is over");
+    assert_eq!(purged(cluster.node(1)), 0.0, "no tombstone is purged before its epoch ends");
     advance(cluster.node(1));
     advance(cluster.node(2));
     wait_purged(&cluster, deleted_in).await;
@@ -117,7 +117,7 @@ async fn what_is_deleted_in_one_epoch_is_on_no_disk_two_epochs_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_down_holds_up_the_seal_says_so_and_brings_nothing_back() {
+async fn a_down_node_blocks_tombstone_gc_visibly_and_resurrects_nothing() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     write(&client, KEYS, Some("value"), 3).await;
@@ -128,7 +128,7 @@ async fn a_node_that_was_down_holds_up_the_seal_says_so_and_brings_nothing_back(
         advance(cluster.node(1));
     }
     cluster
-        .eventually("the status says for whom the seal waits", async |cluster| {
+        .eventually("the status names the node that blocks tombstone GC", async |cluster| {
             let waits = seals(cluster.node(1))["waits"].to_string();
             waits.contains("n3 (does not answer gossip") && waits.contains("node leave 3 --dead")
         })
@@ -137,7 +137,7 @@ async fn a_node_that_was_down_holds_up_the_seal_says_so_and_brings_nothing_back(
     assert!(sealed(cluster.node(1)) < deleted_in as f64 && purged(cluster.node(1)) == 0.0);
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
-    // As a process that has just started it can speak of the epoch in which it did, and of later ones.
+    // A restarted node can report as drained only the epoch in which it started, and later epochs.
     for _ in 0..3 {
         advance(cluster.node(1));
     }
@@ -161,7 +161,7 @@ async fn a_node_that_was_down_holds_up_the_seal_says_so_and_brings_nothing_back(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_from_before_what_others_have_forgotten_is_refused() {
+async fn a_snapshot_from_before_a_purge_is_refused() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     write(&client, KEYS, Some("value"), 3).await;
@@ -179,7 +179,7 @@ async fn a_snapshot_from_before_what_others_have_forgotten_is_refused() {
     copy_directory(&snapshot, &cluster.node(3).data_dir());
     for start in 1..=2 {
         let log = cluster.node_mut(3).start_refused();
-        assert!(log.contains("old copy"), "start {start}: nobody else would know that they are deleted:\n{log}");
+        assert!(log.contains("old copy"), "start {start}: the snapshot would resurrect deleted keys:\n{log}");
     }
 }
 

@@ -5,7 +5,7 @@ use mks_proto::v1::{BatchItem, BatchRequest, Key, RangeRequest, ScanRequest, Wri
 use mks_tests_cluster::{Cluster, mks_at, mks_json};
 use std::collections::BTreeMap;
 
-/// Enough for several messages of a scan, each with 1 MiB at most.
+/// Enough keys for a scan of several messages, each of at most 1 MiB.
 const KEYS: usize = 4_000;
 
 fn client(cluster: &Cluster) -> Client {
@@ -37,7 +37,7 @@ async fn a_scan_reads_each_key_once_while_its_node_is_killed_and_comes_back() {
             *seen.entry(item.partition_key).or_insert(0) += 1;
         }
         parts += 1;
-        // One after the other, so that the node that serves the scan is among them.
+        // Kill each node in turn, so that the node that serves the scan is killed too.
         if parts <= 3 {
             cluster.node_mut(parts).kill();
             cluster.node_mut(parts).start();
@@ -50,7 +50,7 @@ async fn a_scan_reads_each_key_once_while_its_node_is_killed_and_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_range_is_whole_with_one_owner_down_and_its_token_works_at_any_node() {
+async fn a_range_is_complete_with_one_owner_down_and_its_token_works_at_any_node() {
     let mut cluster = Cluster::of(3);
     let note = |sort: usize| Key { sort_key: format!("{sort:03}").into(), ..key("default", "notes") };
     for number in 0..60 {
@@ -104,7 +104,7 @@ async fn an_export_imports_into_another_cluster_and_exports_the_same_lines() {
     for name in ["first.jsonl", "first.csv"] {
         assert_eq!(mks_json(&cluster.addresses(), &["export", &path(name)])["keys"], 504);
     }
-    // The harness runs few clusters at the same time, and this test needs its place for the next one.
+    // The harness limits the number of running clusters, so release this cluster before starting the next.
     drop((client, cluster));
 
     let cluster = Cluster::with(&["memory"]);
@@ -120,7 +120,7 @@ async fn an_export_imports_into_another_cluster_and_exports_the_same_lines() {
 }
 
 #[test]
-fn an_import_keeps_the_last_line_of_a_key_and_names_the_lines_that_it_leaves_out() {
+fn an_import_keeps_the_last_line_of_a_key_and_reports_skipped_lines() {
     let cluster = Cluster::of(4);
     let [file, bad] = ["data.csv", "bad.csv"].map(|name| cluster.path(name).to_string_lossy().into_owned());
     let repeated: Vec<String> = (0..600).map(|number| format!("{number};key {}\n", number % 20)).collect();
@@ -146,7 +146,7 @@ fn a_scan_without_a_quorum_fails_like_a_get() {
 }
 
 #[tokio::test]
-async fn the_segments_of_an_export_wait_for_the_one_place_of_a_node() {
+async fn the_segments_of_an_export_wait_if_a_node_allows_only_one_scan() {
     let cluster = Cluster::configured(1, "[limits]\nscans_max = 1");
     fill(&client(&cluster), 300, "v").await;
     let output = mks_at(&cluster.addresses(), &["export", "-"]);

@@ -1,4 +1,5 @@
-//! What ranges, scans and watches cost, and a round trip of many keys. See `docs/development/benchmarks.md`.
+//! Measures the cost of ranges, scans and watches, and of an export and import of many keys. See
+//! `docs/development/benchmarks.md`.
 
 use crate::figures::{clients, compare, json, keys};
 use crate::healing::pages;
@@ -66,7 +67,7 @@ async fn scan_all(client: &Client, r: u32) {
     assert_eq!(segments.join_all().await.iter().sum::<u64>(), keys());
 }
 
-/// p99 of other clients beside `mks export`, and the memory of both ends during a whole export.
+/// Measures the p99 of other clients during `mks export`, and the memory of the node and of the exporting client.
 async fn beside_an_export(cluster: &Cluster, half_load: f64) {
     let node = cluster.node(1);
     let mut command = Command::new(mks_binary());
@@ -165,7 +166,7 @@ async fn beside_watchers(what: &str, prefix: &str) {
         ratios.push(with / without);
     }
     ratios.sort_by(f64::total_cmp);
-    assert!(watchers.try_join_next().is_none(), "all watches have lasted");
+    assert!(watchers.try_join_next().is_none(), "no watch has ended");
     println!(
         "server CPU of a put with watchers of {what}, over without: {:.3} (of {ratios:.3?}; goal: 1.05)",
         ratios[2]

@@ -1,4 +1,4 @@
-//! What R and W mean when owners are missing, and what an error says of what it left behind.
+//! R and W while owners are down, and what an error reports about a partial write.
 
 use mks_client::{Client, Error, delete_request, get_request, key, put_request};
 use mks_proto::v1::{KeyspaceDefinition, WriteResponse};
@@ -6,7 +6,7 @@ use mks_tests_cluster::{Cluster, TextClient as _, definition, text};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// A put that asks for `w` owners within `deadline_ms`.
+/// A put that needs `w` acknowledgements within `deadline_ms`.
 pub(crate) async fn put_at(client: &Client, name: &str, w: u32, deadline_ms: u64) -> Result<WriteResponse, Error> {
     let mut request = put_request(key("", name.to_owned()), "value");
     let options = request.options.get_or_insert_default();
@@ -16,7 +16,7 @@ pub(crate) async fn put_at(client: &Client, name: &str, w: u32, deadline_ms: u64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_to_all_owners_fails_within_its_deadline_and_says_how_many_hold_it() {
+async fn a_write_that_misses_its_quorum_fails_in_time_and_counts_the_acks() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     assert_eq!(put_at(&client, "all", 3, 5_000).await.unwrap().acks, 3);
@@ -25,17 +25,17 @@ async fn a_write_to_all_owners_fails_within_its_deadline_and_says_how_many_hold_
     let begun = Instant::now();
     let failure = put_at(&client, "all", 3, 1_000).await.unwrap_err();
     assert!(begun.elapsed() < Duration::from_secs(2), "a deadline of one second took {:?}", begun.elapsed());
-    let detail = failure.detail().expect("a node made the error");
+    let detail = failure.detail().expect("the error comes from a node");
     assert!(matches!(failure.reason(), "TIMEOUT" | "QUORUM_LOST" | "NO_OWNER"), "{failure:?}");
     assert!(matches!(failure.code(), Some(Code::DeadlineExceeded | Code::Unavailable)), "{failure:?}");
     assert_eq!((detail.acks, detail.needed, detail.owners), (2, 3, 3), "{failure:?}");
-    assert!(failure.to_string().contains("2 of 3 owners"), "people read it too: {failure}");
-    // The two that hold it are a quorum, so it is read.
+    assert!(failure.to_string().contains("2 of 3 owners"), "the message has the counts too: {failure}");
+    // The two owners that stored the failed write are a read quorum, so a read returns it.
     assert_eq!(client.get_text("all").await.unwrap().as_deref(), Some("value"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_requests_end_in_time_and_configuration_says_what_it_waits_for() {
+async fn without_a_majority_quorum_requests_and_configuration_changes_fail() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     client.put_text("before", "value").await.unwrap();
@@ -46,7 +46,7 @@ async fn without_a_majority_requests_end_in_time_and_configuration_says_what_it_
     let failure = put_at(&client, "before", 2, 1_000).await.unwrap_err();
     assert!(begun.elapsed() < Duration::from_secs(2), "a deadline of one second took {:?}", begun.elapsed());
     assert_eq!(failure.detail().map(|detail| (detail.needed, detail.owners)), Some((2, 3)), "{failure:?}");
-    // One owner is enough for who asks for one.
+    // Requests with W = 1 or R = 1 still succeed.
     assert!(put_at(&client, "alone", 1, 1_000).await.is_ok());
     let mut read = get_request(key("", "alone"));
     read.options.get_or_insert_default().r = Some(1);
@@ -57,7 +57,7 @@ async fn without_a_majority_requests_end_in_time_and_configuration_says_what_it_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quorums_that_make_no_sense_are_refused_at_once() {
+async fn invalid_quorums_are_refused() {
     let cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     for w in [0, 4, 1_000] {
@@ -90,8 +90,8 @@ async fn the_same_request_id_writes_once() {
     let first = client.put(request.clone()).await.unwrap();
     client.put_text("once", "second").await.unwrap();
     let again = client.put(request).await.unwrap();
-    assert_eq!(again.written, first.written, "the retry is answered with the first write's stamp");
-    assert_eq!(client.get_text("once").await.unwrap().as_deref(), Some("second"), "and is not applied again");
+    assert_eq!(again.written, first.written, "the retry returns the timestamp of the first write");
+    assert_eq!(client.get_text("once").await.unwrap().as_deref(), Some("second"), "the retry is not applied");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,7 +107,7 @@ async fn a_deleted_key_is_absent_on_every_node_and_may_be_written_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_with_a_lifetime_is_absent_after_it() {
+async fn a_value_is_absent_after_its_ttl() {
     let cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     let mut request = put_request(key("", "short"), "value");

@@ -1,4 +1,4 @@
-//! Conflicts are settled by WebAssembly components, and each keyspace has its own.
+//! WebAssembly components resolve conflicts, and each keyspace has its own resolver.
 
 use mks_client::{Channel, Retry, get_request, key, put_request};
 use mks_proto::v1::ListKeyspacesRequest;
@@ -30,7 +30,7 @@ async fn the_last_write_wins_by_default_and_the_first_where_a_keyspace_says_so()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_owner_runs_the_resolver_in_the_sandbox_and_metrics_prove_it() {
+async fn every_owner_runs_the_resolver_and_counts_the_calls() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     for number in 0..20 {
@@ -40,7 +40,7 @@ async fn every_owner_runs_the_resolver_in_the_sandbox_and_metrics_prove_it() {
         let metrics = node.metrics();
         let calls = metric_sum(&metrics, "mks_resolver_calls_total", &["resolver=\"lww\""]);
         let conflicts = metric_sum(&metrics, "mks_resolver_conflicts_total", &["resolver=\"lww\""]);
-        // Each owner misses at most what it had not seen when the answer was sent.
+        // An owner may not have received the last writes yet, so the exact counts vary.
         assert!(calls >= 1.0 && conflicts >= calls, "node {}: {calls} calls, {conflicts} conflicts", node.id());
         let failures = metric_sum(&metrics, "mks_resolver_failures_total", &[]);
         assert_eq!(failures, 0.0, "node {}: no resolver call failed", node.id());
@@ -48,11 +48,11 @@ async fn every_owner_runs_the_resolver_in_the_sandbox_and_metrics_prove_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keyspaces_are_listed_altered_and_never_made_twice_or_of_nothing() {
+async fn duplicate_and_invalid_keyspaces_are_refused_and_not_listed() {
     let cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     let made = client.create_keyspace(definition("seats", "first-write-wins")).await.unwrap();
-    assert_eq!(made.resolver_hash.len(), 64, "the code is named by its hash: {made:?}");
+    assert_eq!(made.resolver_hash.len(), 64, "the resolver is identified by its hash: {made:?}");
 
     let failure = client.create_keyspace(definition("seats", "lww")).await.unwrap_err();
     assert_eq!((failure.code(), failure.reason()), (Some(Code::AlreadyExists), "EXISTS"), "{failure:?}");
@@ -70,12 +70,12 @@ async fn keyspaces_are_listed_altered_and_never_made_twice_or_of_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_keyspace_never_looks_like_an_absent_key() {
+async fn an_unknown_keyspace_is_an_error_and_not_an_absent_key() {
     let cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     let failure = client.get(get_request(key("no-such", "k"))).await.unwrap_err();
     assert_eq!((failure.code(), failure.reason()), (Some(Code::FailedPrecondition), "UNKNOWN_KEYSPACE"), "{failure:?}");
-    assert!(failure.to_string().contains("no-such"), "the message names it: {failure}");
+    assert!(failure.to_string().contains("no-such"), "the message names the keyspace: {failure}");
     let failure = client.put(put_request(key("no-such", "k"), "v")).await.unwrap_err();
     assert_eq!(failure.reason(), "UNKNOWN_KEYSPACE", "{failure:?}");
 }

@@ -1,4 +1,4 @@
-//! An operator restarts every node, one after the other, while clients go on.
+//! Rolling restarts under load.
 
 use mks_client::Client;
 use mks_proto::v1::Durability;
@@ -6,15 +6,15 @@ use mks_tests_cluster::{Cluster, Contest, Load};
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 60;
-/// Requests that began later than this after a node went or came are served by the others.
+/// Requests may fail for this long after a node stops or returns.
 const NOTICED: Duration = Duration::from_secs(1);
 
-/// Restarts one node after the other. Returns whom, and from when to when it did not serve.
+/// Restarts the nodes one after the other. Returns each node's id, and the start and end of its downtime.
 async fn restart_all(cluster: &mut Cluster) -> Vec<(u64, Instant, Instant)> {
     let mut away = Vec::new();
     for id in 1..=3 {
         let stopped = Instant::now();
-        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops well");
+        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
         away.push((id, stopped, Instant::now()));
@@ -24,7 +24,7 @@ async fn restart_all(cluster: &mut Cluster) -> Vec<(u64, Instant, Instant)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_knows_all_nodes_notices_nothing_of_a_rolling_restart() {
+async fn a_client_with_failover_is_not_affected_by_a_rolling_restart() {
     let mut cluster = Cluster::of(3);
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let load = Load::start_stubborn(&clients, 4, Durability::Sync);
@@ -45,7 +45,7 @@ async fn a_rolling_restart_under_load_fails_no_request_of_other_nodes_and_loses_
 
     let unexplained = history.failures.iter().filter(|(moment, client, _)| {
         !away.iter().any(|(id, stopped, back)| {
-            // Whoever asks the node itself is turned away until it is back; everybody else only for a moment.
+            // Requests to the restarting node may fail until it is back. Other requests may fail only around its stop.
             let own = *client as u64 + 1 == *id && (*stopped..*back + NOTICED).contains(moment);
             own || (*stopped - NOTICED..*stopped + NOTICED).contains(moment)
         })
@@ -53,6 +53,6 @@ async fn a_rolling_restart_under_load_fails_no_request_of_other_nodes_and_loses_
     let unexplained: Vec<_> = unexplained.collect();
     assert!(unexplained.is_empty(), "{} requests failed: {unexplained:#?}", unexplained.len());
     let acknowledged = history.acknowledged_between(begun, Instant::now());
-    assert!(acknowledged > 100, "only {acknowledged} writes were acknowledged: that proves nothing");
+    assert!(acknowledged > 100, "too few writes: {acknowledged}");
     history.assert_settled(&cluster, &clients).await;
 }

@@ -1,4 +1,4 @@
-//! The client library knows the ring: it asks owners, and needs the node that it was given only at first.
+//! Token-aware routing: the client library sends requests to owners, and needs its seed node only to fetch the ring.
 
 use mks_client::v1::{ApplyRequest, KeyspaceDefinition, ViewRequest};
 use mks_client::{Client, key};
@@ -14,7 +14,7 @@ fn forwards(cluster: &Cluster) -> u64 {
 
 async fn put_and_get(client: &Client) {
     for number in 0..40 {
-        // Some are too large for the pipeline.
+        // Some values are too large for the client's pipeline.
         let (name, value) = (format!("key {number}"), "x".repeat(number * 1_000));
         client.put_text(&name, &value).await.unwrap();
         assert_eq!(client.get_text(&name).await.unwrap(), Some(value));
@@ -23,7 +23,7 @@ async fn put_and_get(client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_go_to_owners_and_count_once_when_the_only_given_node_dies() {
+async fn requests_go_to_owners_and_count_once_when_the_only_seed_node_dies() {
     let mut cluster = Cluster::of(4);
     let hits = KeyspaceDefinition {
         name: "hits".into(),

@@ -1,5 +1,5 @@
-//! What clients notice while a cluster with much data grows by a node and shrinks again, and how fast the data moves:
-//! figures for people. See `docs/development/benchmarks.md`.
+//! Measures client latency and the transfer rate while a cluster with much data adds a node and removes it again. See
+//! `docs/development/benchmarks.md`.
 
 use crate::figures::{Noticed, clients, json, keys, noticed, setup};
 use mks_client::Client;
@@ -7,26 +7,26 @@ use mks_tests_cluster::{Cluster, Contest, metric};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Keys whose whole history is checked meanwhile.
+/// The number of keys whose history is checked during the changes.
 const WATCHED: u64 = 60;
-/// A change ends by then, one way or the other.
+/// Time limit of one membership change.
 const PATIENCE: Duration = Duration::from_secs(3_600);
 
-/// Bytes that comparisons of each running node have sent and received so far.
+/// The anti-entropy bytes that each running node has sent and received so far.
 fn moved(cluster: &mut Cluster) -> BTreeMap<u64, f64> {
     let running = cluster.nodes().filter_map(|node| node.running().then_some(&*node));
     running.map(|node| (node.id(), metric(&node.metrics(), "mks_sync_bytes_total", &[]))).collect()
 }
 
-/// The same since `before`, of all nodes together.
+/// The bytes transferred between all nodes since the snapshot `before`.
 fn moved_since(before: &BTreeMap<u64, f64>, cluster: &mut Cluster) -> f64 {
     let now = moved(cluster);
     let bytes: f64 = now.iter().map(|(id, bytes)| bytes - before.get(id).unwrap_or(&0.0)).sum();
-    // Each byte is counted where it is sent and where it arrives; what a node had sent is gone with it.
+    // The sender and the receiver both count each byte, but the counter of a node that has left is gone.
     if now.len() < before.len() { bytes } else { bytes / 2.0 }
 }
 
-/// One change at half load, from the wish to its end.
+/// Runs one membership change at half load, and returns the client latencies during the change.
 async fn change(cluster: &mut Cluster, wish: &[&str], half: f64) -> Noticed {
     let address = cluster.node(1).client_address().to_string();
     let (before, begun) = (moved(cluster), Instant::now());
@@ -35,7 +35,7 @@ async fn change(cluster: &mut Cluster, wish: &[&str], half: f64) -> Noticed {
         let address = address.clone();
         async move {
             while json(&address, &["moves"]).await["over"] != true {
-                assert!(begun.elapsed() < PATIENCE, "it never ends");
+                assert!(begun.elapsed() < PATIENCE, "the change timed out");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             begun.elapsed().as_secs_f64()
@@ -45,7 +45,7 @@ async fn change(cluster: &mut Cluster, wish: &[&str], half: f64) -> Noticed {
     while !watch.is_finished() {
         meanwhile.add(&clients(cluster, Some(half), &[]).await);
     }
-    let seconds = watch.await.expect("it ends");
+    let seconds = watch.await.expect("the change ends");
     let bytes = moved_since(&before, cluster);
     let (mib, rate) = (bytes / f64::from(1 << 20), bytes / f64::from(1 << 20) / seconds);
     println!("{}: {mib:.0} MiB in {seconds:.1} s, {rate:.1} MiB/s", wish.join(" "));
@@ -60,7 +60,7 @@ async fn what_clients_notice_while_a_cluster_grows_and_shrinks() {
         cluster.add(id, &setup(id == 1)).start();
     }
     cluster.wait_ready();
-    let full = clients(&cluster, None, &["--fill"]).await["ops_per_s"].as_f64().expect("a figure");
+    let full = clients(&cluster, None, &["--fill"]).await["ops_per_s"].as_f64().expect("a number");
     println!("{} keys of 1 KiB; clients: {full:.0} operations/s at full load", keys());
     let half = full / 2.0;
     let before = noticed(&cluster, half).await;
@@ -72,7 +72,7 @@ async fn what_clients_notice_while_a_cluster_grows_and_shrinks() {
     let grows = change(&mut cluster, &["accept", "4"], half).await;
     let grown = noticed(&cluster, half).await;
     let shrinks = change(&mut cluster, &["leave", "4"], half).await;
-    assert!(cluster.node_mut(4).wait_exit().success(), "it has handed over all that it held");
+    assert!(cluster.node_mut(4).wait_exit().success(), "node 4 exits cleanly after leaving");
 
     let history = contest.stop().await;
     before.show("three nodes");

@@ -1,4 +1,4 @@
-//! A disk that does not hold what was written is found out, named, and mended by the other owners.
+//! The scrub detects and reports silent disk corruption, and repairs the records from other owners.
 
 use bytes::Bytes;
 use mks_client::{Client, get_request, key};
@@ -13,18 +13,18 @@ use std::sync::Arc;
 
 pub(crate) const KEYS: usize = 300;
 
-/// Nothing but a scrub mends anything, and none comes by itself.
+/// Disables read repair, periodic anti-entropy and the periodic scrub, so that only `mks scrub` repairs records.
 pub(crate) const QUIET: &str = "[limits]\nrepairs_max = 0\nsync_period_ms = 86400000\nscrub_bytes_per_second = 0";
 
 pub(crate) fn name(i: usize) -> String {
     format!("kept-{i:04}")
 }
 
-/// Every owner holds every key.
+/// Writes all keys, and waits until every owner stores them.
 pub(crate) async fn fill(cluster: &Cluster) {
     let client = cluster.node(1).client();
     for i in 0..KEYS {
-        client.put_text(&name(i), &format!("value of {i:04}")).await.expect("all owners are there");
+        client.put_text(&name(i), &format!("value of {i:04}")).await.expect("all owners are up");
     }
     cluster
         .eventually("every node holds every key", async |cluster| {
@@ -33,7 +33,7 @@ pub(crate) async fn fill(cluster: &Cluster) {
         .await;
 }
 
-/// What a node has on its own disk: with three nodes every one owns every key.
+/// Reads a key from the node's own store, with R = 1. Each of three nodes owns every key.
 async fn own(client: &Client, i: usize) -> Option<String> {
     let options = ReadOptions { r: Some(1), deadline_ms: Some(2_000), ..ReadOptions::default() };
     let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
@@ -48,13 +48,13 @@ pub(crate) async fn held(client: &Client) -> usize {
     held
 }
 
-/// The store of a node that does not run.
+/// Opens the store of a stopped node.
 fn store(node: &mut Node) -> Arc<dyn Store> {
     assert!(!node.running());
-    open(&Options { directory: node.data_dir().join("store"), ..Options::default() }).expect("a whole store")
+    open(&Options { directory: node.data_dir().join("store"), ..Options::default() }).expect("the store opens")
 }
 
-/// The stored form of a key's record, and the key that it lies under.
+/// The engine key and the encoded record of key number `i`.
 pub(crate) fn stored(store: &dyn Store, i: usize) -> (Bytes, Vec<u8>) {
     let (name, mut found) = (name(i), None);
     store
@@ -64,29 +64,29 @@ pub(crate) fn stored(store: &dyn Store, i: usize) -> (Bytes, Vec<u8>) {
             }
             if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })
-        .expect("it can be read");
+        .expect("the scan succeeds");
     found.expect("every node holds every key")
 }
 
 pub(crate) fn put(store: &dyn Store, key: Bytes, value: Vec<u8>) {
     let change = Change::Put { table: Table::Records, key, value: value.into() };
-    store.apply(vec![change], Durability::Sync).expect("it can be written");
+    store.apply(vec![change], Durability::Sync).expect("the write succeeds");
 }
 
-/// What `mks scrub` says, as scripts see it.
+/// Runs `mks --json scrub` on a node.
 pub(crate) fn scrub(node: &Node) -> serde_json::Value {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "scrub"]);
     assert_eq!(output.status, 0, "{output:?}");
-    serde_json::from_slice(&output.stdout).expect("JSON for scripts")
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
 }
 
 pub(crate) fn status(node: &Node) -> serde_json::Value {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "status"]);
-    serde_json::from_slice(&output.stdout).expect("JSON for scripts")
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_record_that_a_disk_damaged_is_named_and_mended_by_the_other_owners() {
+async fn a_corrupt_record_is_reported_and_repaired_from_the_other_owners() {
     let mut cluster = Cluster::configured(3, QUIET);
     fill(&cluster).await;
     cluster.node_mut(2).terminate();
@@ -99,12 +99,12 @@ async fn a_record_that_a_disk_damaged_is_named_and_mended_by_the_other_owners() 
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     cluster
-        .eventually("a scrub of node 2 reaches both other owners and mends the record", async |cluster| {
+        .eventually("a scrub of node 2 repairs the record from the other owners", async |cluster| {
             let seen = scrub(cluster.node(2));
             assert!(seen["records"].as_u64() >= Some(KEYS as u64), "{seen}");
             let known = status(cluster.node(2))["scrub"].take();
-            // Shown when it is in vain.
-            eprintln!("a scrub said {seen}, and then the status {known}");
+            // The test runner prints this line only if the test fails.
+            eprintln!("scrub: {seen}; status: {known}");
             known["mended"] == 1
         })
         .await;
@@ -124,36 +124,36 @@ async fn a_record_that_a_disk_damaged_is_named_and_mended_by_the_other_owners() 
     let metrics = cluster.node(2).metrics();
     assert_eq!(metric(&metrics, "mks_scrub_faults_total", &["kind=\"damaged\""]), 1.0);
     assert!(metric(&metrics, "mks_scrub_fault_found_seconds", &["kind=\"damaged\"", "mended=\"true\""]) > 0.0);
-    // The others were never told anything else.
+    // The corruption did not spread to the other owners.
     for id in [1, 3] {
         assert_eq!(held(&cluster.node(id).client()).await, KEYS);
         assert_eq!(scrub(cluster.node(id))["faults"].as_array().map(Vec::len), Some(0));
     }
-    assert_eq!(scrub(cluster.node(2))["damaged"], 0, "it is whole now");
+    assert_eq!(scrub(cluster.node(2))["damaged"], 0, "the record is repaired");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_that_a_disk_lost_or_exchanged_are_found_by_the_scrub_s_own_rhythm() {
+async fn the_periodic_scrub_finds_lost_and_altered_records() {
     let mut cluster =
         Cluster::configured(3, "[limits]\nrepairs_max = 0\nsync_period_ms = 86400000\nscrub_period_ms = 2000");
     fill(&cluster).await;
     cluster.node_mut(3).terminate();
     let store = store(cluster.node_mut(3));
-    // One record is whole and can be read, but its value is another one; and one is gone.
+    // Replace one record by a valid record with another value, and delete a second record.
     let (engine_key, value) = stored(&*store, 8);
-    let mut version = Record::decode(&value.into()).expect("what a node wrote").into_versions().remove(0);
-    version.value = Some(Bytes::from_static(b"a lie"));
+    let mut version = Record::decode(&value.into()).expect("the record decodes").into_versions().remove(0);
+    version.value = Some(Bytes::from_static(b"wrong"));
     version.digest = value_digest(version.value.as_deref());
     put(&*store, engine_key, Record::of(version).encode().to_vec());
     let key = stored(&*store, 10).0;
-    store.apply(vec![Change::Delete { table: Table::Records, key }], Durability::Sync).expect("it can be written");
+    store.apply(vec![Change::Delete { table: Table::Records, key }], Durability::Sync).expect("the write succeeds");
     drop(store);
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
     cluster
-        .eventually("both records are what the other owners hold", async |cluster| {
+        .eventually("both records are repaired", async |cluster| {
             held(&cluster.node(3).client()).await == KEYS
         })
         .await;
-    cluster.eventually("both places are named", async |cluster| status(cluster.node(3))["scrub"]["altered"] == 2).await;
+    cluster.eventually("two faults are shown", async |cluster| status(cluster.node(3))["scrub"]["altered"] == 2).await;
 }

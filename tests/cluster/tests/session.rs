@@ -1,4 +1,4 @@
-//! `Kv.Session`: many operations under way on one stream, answered out of order.
+//! `Kv.Session`: many operations in flight on one stream, with results out of order.
 
 use mks_client::{Channel, Client, connect, get_request, key, kv_client, put_request};
 use mks_proto::v1::kv_client::KvClient;
@@ -19,7 +19,7 @@ async fn kv(client: &Client) -> KvClient<Channel> {
 pub(crate) async fn burst(client: &Client, operations: Vec<SessionOperation>) -> BTreeMap<u64, Outcome> {
     let (sender, receiver) = mpsc::channel(1_024);
     let mut responses = kv(client).await.session(ReceiverStream::new(receiver)).await.unwrap().into_inner();
-    let welcome = responses.message().await.unwrap().unwrap().welcome.expect("the first response welcomes");
+    let welcome = responses.message().await.unwrap().unwrap().welcome.expect("the first response is a welcome");
     assert!(welcome.node > 0 && welcome.window > 0, "{welcome:?}");
 
     let sending = tokio::spawn(async move {
@@ -30,7 +30,7 @@ pub(crate) async fn burst(client: &Client, operations: Vec<SessionOperation>) ->
     let mut results = BTreeMap::new();
     while let Some(response) = responses.message().await.unwrap() {
         for SessionResult { id, result, .. } in response.results {
-            let before = results.insert(id, result.expect("every result says something"));
+            let before = results.insert(id, result.expect("every result has an outcome"));
             assert!(before.is_none(), "operation {id} was answered twice");
         }
     }
@@ -56,7 +56,7 @@ async fn a_session_answers_every_operation_once_under_the_clients_id() {
         assert!(matches!(result, Outcome::Written(written) if written.acks >= 2), "put {id}: {result:?}");
     }
 
-    // Through another node: what was acknowledged is on a quorum, not on this stream.
+    // Read through another node: an acknowledged write is on a quorum, independent of the stream.
     let gets = (0..=COUNT).map(|i| operation(7 * i, Operation::Get(get_request(name(i)))));
     let results = burst(&cluster.node(3).client(), gets.collect()).await;
     for (id, result) in results {
@@ -71,7 +71,7 @@ async fn a_session_answers_every_operation_once_under_the_clients_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_operation_fails_alone() {
+async fn an_invalid_operation_does_not_fail_the_others() {
     let cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     let results = burst(
@@ -95,7 +95,7 @@ async fn a_bad_operation_fails_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_goes_away_in_the_middle_costs_nothing() {
+async fn the_operations_of_a_disconnected_client_end() {
     let mut cluster = Cluster::of(1);
     let client = cluster.node(1).client();
     for round in 0..20 {
@@ -103,7 +103,7 @@ async fn a_client_that_goes_away_in_the_middle_costs_nothing() {
         let responses = kv(&client).await.session(ReceiverStream::new(receiver)).await.unwrap();
         let put = |i: u64| operation(i, Operation::Put(put_request(key("", format!("left-{i}")), "value")));
         sender.send(SessionRequest { operations: (0..100).map(put).collect() }).await.unwrap();
-        // Before any answer was read.
+        // Disconnect before reading any response.
         drop((sender, responses));
         assert!(cluster.node_mut(1).running(), "round {round}");
     }
@@ -133,12 +133,12 @@ async fn a_session_outlives_calls_that_time_out_while_the_node_is_paused() {
     };
     let calls: Vec<_> = (0..200).map(call).collect();
     for call in calls {
-        call.await.unwrap().expect_err("the node does not run");
+        call.await.unwrap().expect_err("the node is paused");
     }
     node.signal("CONT");
 
     let put = operation(7, Operation::Put(put_request(key("", "after"), "value")));
     sender.send(SessionRequest { operations: vec![put] }).await.unwrap();
-    let answer = responses.message().await.unwrap().expect("the session goes on");
+    let answer = responses.message().await.unwrap().expect("the session is still open");
     assert_eq!(answer.results[0].id, 7);
 }

@@ -1,5 +1,4 @@
-//! Resolvers that look at values as soon as versions meet: what is written through different nodes is joined by every
-//! owner alone, and all of them hold the same.
+//! Resolvers that merge values at write. Each owner merges concurrent writes on its own, and all owners converge.
 
 use crate::containment::{others, unnoticed};
 use crate::plugins::{build_as, folder};
@@ -9,14 +8,14 @@ use mks_tests_cluster::{Cluster, mks, mks_repair, skipped};
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-/// Components as an author would have built them: sets of lines, where a delete is for good.
+/// Resolvers built from the plugin template. A value is a set of lines, and a delete is permanent.
 struct Built {
     union: PathBuf,
-    /// Version 0.2.0 of the same name: the last line first.
+    /// Version 0.2.0 of `union`, which puts the last line first.
     reversed: PathBuf,
-    /// Traps when it sees a line of a kind that no history of the law check has.
+    /// Traps on the line [`POISON`], which the law check never generates.
     fragile: PathBuf,
-    /// Puts one value behind the other.
+    /// Concatenates the values, which breaks a law.
     chain: PathBuf,
 }
 
@@ -27,7 +26,7 @@ const DELETES: &str = "if let Some(row) = siblings.versions().iter().position(|v
         }
         let values";
 
-/// Once for all tests: they would build in the same folder.
+/// Built once for all tests, because they would otherwise build in the same folder.
 static BUILT: LazyLock<Result<Built, String>> = LazyLock::new(built);
 
 fn built() -> Result<Built, String> {
@@ -63,7 +62,7 @@ async fn write_to(cluster: &Cluster, id: u64, name: &str, value: &str) {
     cluster.node(id).client().put(put).await.unwrap();
 }
 
-/// What a node's own disk has, or what it makes of that for readers.
+/// Reads the key from the node's own store, with R = 1.
 fn held(cluster: &Cluster, id: u64) -> Option<String> {
     let address = cluster.node(id).client_address().to_string();
     let got = mks(&["--addr", &address, "get", "k", "--keyspace", "words", "--r", "1"]);
@@ -79,10 +78,10 @@ async fn all_hold(cluster: &Cluster, value: Option<&str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn owners_join_what_they_are_given_and_agree_also_with_one_that_was_away() {
+async fn owners_merge_concurrent_writes_and_converge_after_a_node_was_down() {
     let built = match &*BUILT {
         Ok(built) => built,
-        Err(reason) => return skipped("owners_join_what_they_are_given_and_agree", reason),
+        Err(reason) => return skipped("owners_merge_concurrent_writes_and_converge_after_a_node_was_down", reason),
     };
     let mut cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -119,10 +118,10 @@ async fn owners_join_what_they_are_given_and_agree_also_with_one_that_was_away()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_fails_at_write_leaves_all_versions_and_another_one_settles_them() {
+async fn a_failing_resolver_keeps_all_versions_and_the_next_one_merges_them() {
     let built = match &*BUILT {
         Ok(built) => built,
-        Err(reason) => return skipped("one_that_fails_at_write_leaves_all_versions", reason),
+        Err(reason) => return skipped("a_failing_resolver_keeps_all_versions_and_the_next_one_merges_them", reason),
     };
     let cluster = Cluster::of(3);
     let others = others(&cluster);
@@ -138,8 +137,8 @@ async fn one_that_fails_at_write_leaves_all_versions_and_another_one_settles_the
         let shown = held(cluster, 2).unwrap_or_default();
         ["bread\nmilk", POISON, "tea", "eggs"].iter().all(|value| shown.contains(value))
     };
-    cluster.eventually("a trap decides nothing", shows_all).await;
-    // One key stops no resolver, however often it is read.
+    cluster.eventually("a trap keeps all versions", shows_all).await;
+    // Failures on a single key cause no quarantine, however often the key is read.
     (0..5).for_each(|_| drop(held(&cluster, 2)));
     assert!(shown(&cluster, 2, "fragile@1.0.0").unwrap()["quarantine"].is_null());
     for name in ["a", "b", "c", "d"] {
@@ -151,7 +150,7 @@ async fn one_that_fails_at_write_leaves_all_versions_and_another_one_settles_the
         let quarantined = async |cluster: &Cluster| {
             shown(cluster, id, "fragile@1.0.0").is_some_and(|shown| shown["quarantine"].is_object())
         };
-        cluster.eventually("the whole cluster knows", quarantined).await;
+        cluster.eventually("the plugin is quarantined", quarantined).await;
         let warnings = cluster.node(id).client().status().await.unwrap().warnings.join("\n");
         assert!(warnings.contains("these keyspaces keep all versions") && warnings.contains("words"), "{warnings}");
     }
@@ -166,12 +165,12 @@ async fn one_that_fails_at_write_leaves_all_versions_and_another_one_settles_the
         write(cluster, 3, "rice").await;
         shown(cluster, 3, "union@0.2.0").unwrap()["shadows"][0]["differs"].as_u64() > Some(0)
     };
-    cluster.eventually("the other order is seen", differs).await;
+    cluster.eventually("the shadow reports a difference", differs).await;
     for (resolver, first) in [("union@0.2.0", "tea"), ("lww", "salt"), ("union@0.1.0", "salt")] {
         done(&ask(&cluster, 1, &["keyspace", "alter", "words", "--resolver", resolver]));
         settled_by(&cluster, "words", resolver).await;
         write(&cluster, 2, "salt").await;
         let begins = async |cluster: &Cluster| held(cluster, 1).is_some_and(|held| held.starts_with(first));
-        cluster.eventually(&format!("{resolver} settles"), begins).await;
+        cluster.eventually(&format!("{resolver} resolves the conflict"), begins).await;
     }
 }

@@ -1,11 +1,11 @@
-//! Resolvers that are tried on real conflicts beside those that settle them, and decide nothing.
+//! Shadow resolvers run on real conflicts beside the active resolver, and their results have no effect.
 
 use crate::plugins_life::{FRAGILE_BYTES, ask, built, done, install, refusal, settled_by, shown};
 use mks_client::{key, put_request};
 use mks_tests_cluster::{Cluster, TextClient as _, metric_sum, mks, skipped};
 use serde_json::Value;
 
-/// What a node tells of a plugin that shadows one keyspace.
+/// The statistics on node `id` of a plugin that shadows at most one keyspace.
 fn shadow(cluster: &Cluster, id: u64, plugin: &str) -> Option<Value> {
     let shadows = shown(cluster, id, plugin)?["shadows"].clone();
     assert!(shadows.as_array().unwrap().len() <= 1, "{shadows}");
@@ -20,7 +20,7 @@ async fn put(cluster: &Cluster, id: u64, name: &str, value: &str) {
     cluster.node(id).client().put(put_request(key("docs", name.to_owned()), value.to_owned())).await.unwrap();
 }
 
-/// The value that readers see through all nodes.
+/// Asserts that all nodes return `value`.
 async fn holds(cluster: &Cluster, name: &str, value: &str) {
     for id in 1..=3 {
         let found = cluster.node(id).client().get_text_in("docs", name).await.unwrap();
@@ -28,7 +28,7 @@ async fn holds(cluster: &Cluster, name: &str, value: &str) {
     }
 }
 
-/// A cluster with a keyspace where the last write wins, and these plugins.
+/// Starts a cluster with these plugins, and with a keyspace "docs" that uses last write wins.
 async fn cluster_with(components: &[&std::path::Path]) -> Cluster {
     let cluster = Cluster::of(3);
     for component in components {
@@ -39,7 +39,8 @@ async fn cluster_with(components: &[&std::path::Path]) -> Cluster {
     cluster
 }
 
-/// A node tells of the keys about which the two differ, who keeps what, and no value; its metrics say the same.
+/// Asserts that a node reports the keys on which the two resolvers differ, and the version that each keeps, but no
+/// values. The metrics must count the differences too.
 fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
     let told = shadow(cluster, id, plugin).unwrap();
     assert!(told["conflicts"].as_u64() > told["differs"].as_u64() && told["failures"] == 0, "{told}");
@@ -52,7 +53,7 @@ fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
         };
         assert_eq!((kept(12), kept(5)), ((true.into(), false.into()), (false.into(), true.into())), "{sample}");
     }
-    assert!(!told.to_string().contains("a long value"), "values are nobody's business here: {told}");
+    assert!(!told.to_string().contains("a long value"), "the report must not contain values: {told}");
     let metrics = cluster.node(id).metrics();
     let labels = ["keyspace=\"docs\"", "plugin=\"biggest@0.2.0\""];
     assert!(metric_sum(&metrics, "mks_shadow_differs_total", &labels) > 0.0, "{metrics}");
@@ -60,10 +61,10 @@ fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_candidate_is_compared_with_what_settles_and_changes_nothing_until_it_gets_the_keyspace() {
+async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_candidate_is_compared_with_what_settles", &reason),
+        Err(reason) => return skipped("a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated", &reason),
     };
     let cluster = cluster_with(&[&built.biggest, &built.smallest]).await;
     let smallest = "biggest@0.2.0";
@@ -89,15 +90,15 @@ async fn a_candidate_is_compared_with_what_settles_and_changes_nothing_until_it_
             }
             figure(cluster, id, smallest, "differs") > 0
         };
-        cluster.eventually(&format!("node {id} sees that the two differ"), differs).await;
+        cluster.eventually(&format!("node {id} reports a difference"), differs).await;
     }
     (1..=3).for_each(|id| tells_of_differences(&cluster, id, smallest));
     let address = cluster.node(1).client_address().to_string();
     let text = mks(&["--addr", &address, "plugin", "show", smallest]).text();
     assert!(text.contains("docs, next to lww") && text.contains("kept by biggest@0.2.0"), "{text}");
-    assert_eq!(shown(&cluster, 1, smallest).unwrap()["here"]["conflicts"], 0, "it has settled nothing");
+    assert_eq!(shown(&cluster, 1, smallest).unwrap()["here"]["conflicts"], 0, "the shadow has resolved nothing");
 
-    // One shadow for one keyspace; it ends as it began, or when it gets the keyspace.
+    // A keyspace has at most one shadow. Shadowing ends with `--off`, or when the shadow becomes the resolver.
     done(&ask(&cluster, 1, &["plugin", "shadow", "biggest@0.1.0", "--keyspace", "docs"]));
     assert_eq!(refusal(&ask(&cluster, 1, &["plugin", "shadow", smallest, "--keyspace", "docs", "--off"])).0, "INVALID");
     let off = done(&ask(&cluster, 2, &["plugin", "shadow", "biggest@0.1.0", "--keyspace", "docs", "--off"]));
@@ -110,7 +111,7 @@ async fn a_candidate_is_compared_with_what_settles_and_changes_nothing_until_it_
             let metrics = cluster.node(id).metrics();
             shadow(cluster, id, smallest).is_none() && !metrics.contains("mks_shadow_conflicts_total{")
         };
-        cluster.eventually("nothing shadows the keyspace any more", gone).await;
+        cluster.eventually("the keyspace has no shadow", gone).await;
     }
     put(&cluster, 1, "late", "short").await;
     put(&cluster, 2, "late", "a long value").await;
@@ -122,16 +123,16 @@ async fn a_candidate_is_compared_with_what_settles_and_changes_nothing_until_it_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_candidate_that_traps_or_never_ends_changes_nothing_and_is_not_quarantined() {
+async fn a_shadow_that_traps_or_hangs_has_no_effect_and_is_not_quarantined() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_candidate_that_traps_or_never_ends_changes_nothing", &reason),
+        Err(reason) => return skipped("a_shadow_that_traps_or_hangs_has_no_effect_and_is_not_quarantined", &reason),
     };
     let cluster = cluster_with(&[&built.fragile, &built.endless]).await;
     for plugin in ["fragile@1.0.0", "endless@1.0.0"] {
         done(&ask(&cluster, 1, &["plugin", "shadow", plugin, "--keyspace", "docs"]));
         let mut round = 0;
-        // More failures within a minute than quarantine anybody who settles.
+        // Cause more failures within a minute than would quarantine an active resolver.
         let fails = async |cluster: &Cluster| {
             round += 1;
             let large = format!("{round:0>FRAGILE_BYTES$}");
@@ -141,7 +142,7 @@ async fn a_candidate_that_traps_or_never_ends_changes_nothing_and_is_not_quarant
             holds(cluster, "large", &large).await;
             (1..=3).all(|id| figure(cluster, id, plugin, "failures") > 6)
         };
-        cluster.eventually(&format!("{plugin} fails again and again"), fails).await;
+        cluster.eventually(&format!("{plugin} fails repeatedly"), fails).await;
         for id in 1..=3 {
             let told = shown(&cluster, id, plugin).unwrap();
             assert!(told["quarantine"].is_null() && told["here"]["failures"] == 0, "{told}");
@@ -157,7 +158,7 @@ async fn a_candidate_that_traps_or_never_ends_changes_nothing_and_is_not_quarant
     done(&ask(&cluster, 1, &["plugin", "remove", "endless"]));
     for id in 1..=3 {
         let gone = async |cluster: &Cluster| !cluster.node(id).metrics().contains("mks_shadow_conflicts_total{");
-        cluster.eventually("the shadow goes with the plugin", gone).await;
+        cluster.eventually("removing the plugin ends the shadowing", gone).await;
     }
     put(&cluster, 1, "large", "small").await;
     holds(&cluster, "large", "small").await;

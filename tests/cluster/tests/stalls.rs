@@ -1,4 +1,4 @@
-//! A client that stops reading only hurts itself, on each kind of call and on both protocols.
+//! A client that stops reading affects no other client, for each kind of call over gRPC and HTTP.
 
 use mks_client::{Client, Credentials, connect, get_request, key, kv_client, put_request};
 use mks_proto::v1::{ScanRequest, WatchRequest};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const LIMIT: u64 = 256 << 20;
 const VALUE_BYTES: usize = 4_000_000;
-/// Together they ask for more than the limit.
+/// Enough stalled clients that their responses together exceed the memory limit.
 const CLIENTS: usize = 24;
 
 /// A node with little memory, and some large values.
@@ -48,7 +48,7 @@ async fn assert_large_get_is_served(cluster: &Cluster, client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_streams_stop_no_get_and_no_other_stream() {
+async fn stalled_streams_block_no_get_and_no_other_stream() {
     let (cluster, client) = small_node().await;
     let (mut sockets, mut watches, mut scans) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..CLIENTS / 4 {
@@ -73,9 +73,9 @@ async fn stalled_streams_stop_no_get_and_no_other_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_that_are_never_read_give_their_memory_back() {
+async fn responses_that_are_never_read_release_their_memory() {
     let (cluster, client) = small_node().await;
-    // The kernel's buffers take the first answer or two.
+    // The kernel's socket buffers take the first one or two responses.
     let _sockets: Vec<_> = (0..CLIENTS).map(|_| stalled_http(&cluster, &["keys/large"; 4])).collect();
     let is_closed = async |cluster: &Cluster| cluster.node(1).log().contains("had stopped reading");
     cluster.eventually("stalled connections are closed", is_closed).await;

@@ -1,4 +1,5 @@
-//! A second engine on trial: it gets what the store gets, is compared with it, and may take its place.
+//! A shadow engine receives the same writes as the store, is compared with the store, and can be promoted to replace
+//! it.
 
 use crate::engines::lacks_rocksdb;
 use bytes::Bytes;
@@ -31,11 +32,11 @@ async fn wait_following(cluster: &Cluster) {
         .await;
 }
 
-/// Changes the value of a record in the shadow of a node that does not run.
+/// Changes the value of one record in the shadow store of a stopped node.
 fn plant(node: &mut Node) {
     assert!(!node.running());
     let directory = node.data_dir().join("store/shadow");
-    let store = open(&Options { directory, engine: Engine::RocksDb, ..Options::default() }).expect("a whole store");
+    let store = open(&Options { directory, engine: Engine::RocksDb, ..Options::default() }).expect("the store opens");
     let mut planted = None;
     store
         .scan(Table::Records, &[], None, &mut |key, value| {
@@ -47,12 +48,12 @@ fn plant(node: &mut Node) {
     crate::scrub::put(&*store, key, value);
 }
 
-/// What a node says of a shadow that follows and is the same.
+/// Asserts that the metrics and the status report a shadow that is up to date and has no differences.
 fn assert_shown(node: &Node) {
     let metrics = node.metrics();
     let shadow = |name: &str, label: &str| metric(&metrics, &format!("mks_storage_shadow_{name}"), &[label]);
     assert!(shadow("batches_total", "rocksdb") >= 50.0, "200 writes, at most 4 in a batch: {metrics}");
-    assert!(shadow("filled_total", "rocksdb") > 100.0, "after the crash it was filled anew");
+    assert!(shadow("filled_total", "rocksdb") > 100.0, "the shadow was refilled after the crash");
     assert!(shadow("write_seconds_total", "side=\"store\"") > 0.0);
     assert!(shadow("write_seconds_total", "side=\"shadow\"") > 0.0);
     assert_eq!(shadow("state", "state=\"following\""), 1.0);
@@ -61,7 +62,7 @@ fn assert_shown(node: &Node) {
     assert!(text.contains("shadow: rocksdb is following; ") && text.contains("0 differ"), "{text}");
 }
 
-/// A difference is found while the node does not run, and while it does.
+/// Plants a difference, and asserts that both the offline commands and the running node find it.
 async fn assert_planted_is_found(cluster: &mut Cluster) {
     plant(cluster.node_mut(1));
     for command in ["verify", "promote"] {
@@ -74,7 +75,7 @@ async fn assert_planted_is_found(cluster: &mut Cluster) {
     cluster.node_mut(1).start();
     cluster.wait_ready();
     cluster
-        .eventually("the running node finds it as well", async |cluster| {
+        .eventually("the running node finds the difference", async |cluster| {
             let status = status(cluster.node(1));
             let differing = status["store"]["shadow"]["differing"].as_u64();
             differing >= Some(1) && status["warnings"].to_string().contains("differs from it in ")
@@ -84,8 +85,8 @@ async fn assert_planted_is_found(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_tries_another_engine_beside_its_own_through_a_crash_and_then_moves_to_it() {
-    if lacks_rocksdb("a_node_tries_another_engine_beside_its_own") {
+async fn a_shadow_engine_is_refilled_after_a_crash_verified_and_promoted() {
+    if lacks_rocksdb("a_shadow_engine_is_refilled_after_a_crash_verified_and_promoted") {
         return;
     }
     let mut cluster = Cluster::empty();
@@ -97,10 +98,10 @@ async fn a_node_tries_another_engine_beside_its_own_through_a_crash_and_then_mov
     let load = Load::start(&clients, 4, Durability::Os);
     load.writes(200).await;
     let refused = storage(cluster.node(1), "verify");
-    assert!(refused.status == 1 && refused.stderr.contains("in use"), "it runs: {refused:?}");
+    assert!(refused.status == 1 && refused.stderr.contains("in use"), "the node is running: {refused:?}");
     cluster.node_mut(1).kill();
     let mut acknowledged = load.stop().await.acknowledged;
-    assert!(acknowledged.len() > 100, "only {} puts: that proves nothing", acknowledged.len());
+    assert!(acknowledged.len() > 100, "too few puts: {}", acknowledged.len());
     let refused = storage(cluster.node(1), "verify");
     assert!(refused.status == 1 && refused.stderr.contains("the node was killed"), "{refused:?}");
 
@@ -125,7 +126,7 @@ async fn a_node_tries_another_engine_beside_its_own_through_a_crash_and_then_mov
     assert_eq!((&told["store"]["engine"], &told["shadow"]["engine"]), (&"fjall".into(), &"rocksdb".into()));
 
     assert_planted_is_found(&mut cluster).await;
-    // A crash, and the shadow is made anew.
+    // After a crash, the node rebuilds the shadow.
     cluster.node_mut(1).kill();
     cluster.node_mut(1).start();
     cluster.wait_ready();
@@ -138,7 +139,7 @@ async fn a_node_tries_another_engine_beside_its_own_through_a_crash_and_then_mov
     cluster.wait_ready();
     let status = status(cluster.node(1));
     assert_eq!((&status["store"]["engine"], &status["store"]["shadow"]), (&"rocksdb".into(), &Value::Null));
-    assert!(!cluster.node(1).log().contains("copying the store"), "it has the place of the one before");
+    assert!(!cluster.node(1).log().contains("copying the store"), "the promoted shadow needs no migration");
     for (name, value) in &acknowledged {
         let found = clients[0].get_text(name).await.expect("the only owner is up");
         assert_eq!(found.as_ref(), Some(value), "the acknowledged put of {name}");

@@ -1,7 +1,7 @@
-//! The commands on the pages for new users work as they stand there, and print what the pages show.
+//! Runs the commands on the pages for new users, and checks that they print what the pages show.
 //!
-//! A page's `console` blocks hold commands, which begin with `$ `, and their output, in which `...` stands for
-//! anything. A command without output must succeed. `./dev` is played by this test: the nodes are the harness's own.
+//! A page's `console` blocks contain commands, which begin with `$ `, and their output, in which `...` is a wildcard. A
+//! command without output must succeed. The test emulates `./dev` with the nodes of the harness.
 
 use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_binary, mks_patiently, run};
 use std::path::Path;
@@ -27,7 +27,7 @@ pub(crate) fn examples(page: &str) -> Vec<(String, String)> {
     examples
 }
 
-/// Whether `text` is `pattern`, in which `...` stands for anything.
+/// Whether `text` matches `pattern`, in which `...` is a wildcard.
 fn fits(pattern: &str, text: &str) -> bool {
     let Some((first, others)) = pattern.split_once("...") else { return pattern == text };
     let Some(mut rest) = text.strip_prefix(first) else { return false };
@@ -39,8 +39,7 @@ fn fits(pattern: &str, text: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// The command, in which a word that ends with `...` stands for the word that was printed last and begins alike: the
-/// context of a read.
+/// Expands each word that ends with `...` to the last printed word with that prefix, such as the context of a read.
 fn completed(command: &str, printed: &str) -> String {
     let mut words = Vec::new();
     for word in command.split(' ') {
@@ -51,7 +50,7 @@ fn completed(command: &str, printed: &str) -> String {
     words.join(" ")
 }
 
-/// The addresses of a cluster of `./dev up`, each with the one that a node has here.
+/// Pairs each address of a `./dev up` cluster with the corresponding address in this cluster.
 fn addresses(cluster: &mut Cluster) -> Vec<(String, String)> {
     let mut addresses = Vec::new();
     for node in cluster.nodes() {
@@ -63,8 +62,8 @@ fn addresses(cluster: &mut Cluster) -> Vec<(String, String)> {
     addresses
 }
 
-/// Runs a command in a shell, where `./dev mks` is the client of this cluster. Returns its exit code and all that it
-/// printed.
+/// Runs a command in a shell, where `./dev mks` connects to this cluster. Returns the exit code, and stdout and stderr
+/// combined.
 fn shell(cluster: &mut Cluster, command: &str) -> (i32, String) {
     let (binary, nodes) = (mks_binary(), cluster.addresses());
     let client = format!("mks() {{ MKS_ADDR={nodes} '{}' \"$@\"; }}", binary.display());
@@ -81,12 +80,12 @@ fn shell(cluster: &mut Cluster, command: &str) -> (i32, String) {
     (output.status, printed)
 }
 
-/// The number of a node, or of nodes.
+/// Parses a node id or a node count.
 fn number(word: &str) -> u64 {
     word.parse().expect("the page has a number here")
 }
 
-/// `./dev scale`: nodes join and get their share, or hand it over and leave.
+/// Emulates `./dev scale`: adds or removes nodes, and waits until the partitions have moved.
 pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
     let present = cluster.nodes().map(Node::running).filter(|runs| *runs).count() as u64;
     let changed: Vec<u64> = (present.min(count) + 1..=present.max(count)).collect();
@@ -97,7 +96,7 @@ pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
         }
         cluster.wait_ready();
         cluster
-            .eventually("node 1 sees the new ones", async |cluster| {
+            .eventually("node 1 sees the new nodes", async |cluster| {
                 let members = cluster.node(1).client().members().await;
                 members.is_ok_and(|members| members.iter().filter(|member| member.alive).count() as u64 == count)
             })
@@ -113,7 +112,7 @@ pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
     }
 }
 
-/// Does what a command says. Returns its exit code and what it printed; the harness's own steps print nothing.
+/// Runs a command, and returns its exit code and output. Emulated `./dev` commands print nothing.
 async fn follow(cluster: &mut Cluster, command: &str) -> (i32, String) {
     match command.split(' ').collect::<Vec<_>>().as_slice() {
         ["./dev", "up"] => cluster.wait_ready(),
@@ -134,7 +133,7 @@ async fn follow(cluster: &mut Cluster, command: &str) -> (i32, String) {
     (0, String::new())
 }
 
-/// A command prints what its page shows. If that shows nothing, the command succeeds.
+/// Asserts that a command printed what its page shows, or that it succeeded if the page shows no output.
 pub(crate) fn assert_as_shown(command: &str, shown: &str, status: i32, printed: &str) {
     if shown.is_empty() {
         assert_eq!(status, 0, "{command}\n{printed}");
@@ -143,7 +142,7 @@ pub(crate) fn assert_as_shown(command: &str, shown: &str, status: i32, printed: 
     }
 }
 
-/// Does what a page of `docs/` says.
+/// Runs and checks all commands of a page of `docs/`.
 async fn read(cluster: &mut Cluster, page: &str) {
     let examples = examples(page);
     assert!(!examples.is_empty(), "{page} has commands");
@@ -156,12 +155,12 @@ async fn read(cluster: &mut Cluster, page: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_tutorial_works_as_it_stands() {
+async fn the_tutorial_works_as_written() {
     read(&mut Cluster::of(3), "tutorial.md").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn examples_for_clients_work_as_they_stand() {
+async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
     for page in ["consistency.md", "conflicts.md", "data-types.md"] {
         read(&mut cluster, page).await;
@@ -169,7 +168,7 @@ async fn examples_for_clients_work_as_they_stand() {
 }
 
 #[test]
-fn shown_output_may_leave_parts_out() {
+fn three_dots_in_expected_output_match_any_text() {
     for (pattern, text) in [("a", "a"), ("a...", "a"), ("...", "x\ny"), ("a...c...e", "abcde"), ("a...c", "abcbc")] {
         assert!(fits(pattern, text), "{pattern:?} fits {text:?}");
     }

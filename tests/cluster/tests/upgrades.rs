@@ -1,7 +1,7 @@
-//! `kill -9` at random moments while a resolver is installed, given to a keyspace, taken from it again and removed.
+//! `kill -9` at random moments while a resolver is installed, activated, rolled back and removed.
 //!
-//! Whatever dies on the way, an epoch has one rule for conflicts: no two nodes ever name different code for it, each
-//! owner asks that code and no other, and in the end all of them hold the same.
+//! Each epoch must have exactly one resolver. All nodes report the same plugin for an epoch, each owner calls only that
+//! plugin, and all owners converge.
 
 use crate::kills::records;
 use crate::plugins_life::{ask, built, done, install, settled_by};
@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// How often nodes are killed; `MKS_UPGRADE_ROUNDS` says otherwise.
+/// The number of rounds with kills. `MKS_UPGRADE_ROUNDS` overrides it.
 const ROUNDS: usize = 8;
-/// Keys that clients write all the time.
+/// The number of keys that the background writers use.
 const KEYS: u64 = 100;
 /// Keeps the biggest value.
 const BIGGEST: &str = "biggest@0.1.0";
-/// Keeps the smallest one, so that it shows who has decided.
+/// Keeps the smallest value, so the winner shows which resolver ran.
 const SMALLEST: &str = "biggest@0.2.0";
 
 fn rounds() -> usize {
@@ -36,7 +36,7 @@ fn roll(dice: &mut u64) -> u64 {
     *dice
 }
 
-/// What an operator does, in turns.
+/// The operator's steps, which the test cycles through.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Install,
@@ -58,7 +58,7 @@ impl Change {
         words.iter().map(ToString::to_string).collect()
     }
 
-    /// Whether a node has heard of it.
+    /// Whether a node's view reflects this change.
     fn is_known(self, told: &Told) -> bool {
         let smallest = told.plugins.iter().find(|plugin| name(plugin) == SMALLEST);
         match self {
@@ -74,16 +74,16 @@ fn name(plugin: &Plugin) -> String {
     format!("{}@{}", plugin.name, plugin.version)
 }
 
-/// What a node says of the code that it goes by.
+/// The resolver and the plugins that one node reports.
 struct Told {
     epoch: u64,
-    /// What settles the keyspace in that epoch, and its hash.
+    /// The resolver of the keyspace in `epoch`.
     resolver: String,
     hash: String,
     plugins: Vec<Plugin>,
 }
 
-/// `None` while the node is away.
+/// Returns `None` while the node is down.
 async fn told(client: &Client) -> Option<Told> {
     let list = |mut admin: AdminClient<Channel>| async move { admin.list_plugins(ListPluginsRequest {}).await };
     let plugins = client.admin(Retry::Read, list).await.ok()?.plugins;
@@ -94,20 +94,20 @@ async fn told(client: &Client) -> Option<Told> {
     Some(Told { epoch: docs.epoch, resolver: docs.keyspace?.resolver?, hash: docs.resolver_hash, plugins })
 }
 
-/// The code of each epoch, as any node has ever named it.
+/// The resolver hash that any node has reported for each epoch.
 #[derive(Default)]
 struct Rules(BTreeMap<u64, String>);
 
 impl Rules {
-    /// Asks all nodes; true when each one answers and has heard of the change.
+    /// Queries all nodes. Returns true if every node responds and has applied the change.
     async fn all_know(&mut self, clients: &[Client], change: Change) -> bool {
         let mut all = true;
         for client in clients {
             let Some(told) = told(client).await else { return false };
             let known = self.0.entry(told.epoch).or_insert_with(|| told.hash.clone());
-            assert_eq!(*known, told.hash, "epoch {} has two rules for conflicts", told.epoch);
+            assert_eq!(*known, told.hash, "epoch {} has two resolvers", told.epoch);
             let aside = told.plugins.iter().find(|plugin| plugin.quarantine.is_some());
-            assert!(aside.is_none(), "no kill is the fault of a plugin: {aside:?}");
+            assert!(aside.is_none(), "a kill must not quarantine a plugin: {aside:?}");
             all &= change.is_known(&told);
         }
         all
@@ -118,10 +118,10 @@ impl Rules {
 async fn put_everywhere(cluster: &Cluster, client: &Client, name: &str, value: &str) {
     let options = Some(WriteOptions { w: Some(3), ..WriteOptions::default() });
     let request = PutRequest { options, ..put_request(key("docs", name.to_owned()), value.to_owned()) };
-    cluster.eventually("all owners take a write", async |_| client.put(request.clone()).await.is_ok()).await;
+    cluster.eventually("all owners acknowledge a write", async |_| client.put(request.clone()).await.is_ok()).await;
 }
 
-/// How often each node has asked each plugin.
+/// The number of calls of each plugin on each node.
 async fn calls(clients: &[Client]) -> Vec<BTreeMap<String, u64>> {
     let mut all = Vec::new();
     for client in clients {
@@ -133,9 +133,9 @@ async fn calls(clients: &[Client]) -> Vec<BTreeMap<String, u64>> {
     all
 }
 
-/// Each owner settles a conflict by the code that is in force, and asks no other.
+/// Asserts that each owner resolves a conflict with the active resolver, and calls no other plugin.
 async fn assert_one_rule(cluster: &Cluster, clients: &[Client], round: usize, in_force: &str) {
-    // What was still to be settled in the epoch before is behind all owners when they hold this.
+    // A fence: once all owners have stored this write, they have resolved the conflicts of the previous epoch.
     put_everywhere(cluster, &clients[round % 3], &format!("fence-{round}"), "").await;
     let before = calls(clients).await;
     let (name, values) = (format!("round-{round}"), ["a long value", "short"]);
@@ -147,7 +147,7 @@ async fn assert_one_rule(cluster: &Cluster, clients: &[Client], round: usize, in
         let asked: Vec<&String> =
             after.iter().filter(|(name, n)| before.get(*name) != Some(*n)).map(|(n, _)| n).collect();
         assert_eq!(asked, [in_force], "node {id} in round {round}");
-        // One answer of three: that of the node's own disk.
+        // With R = 1, the node reads only its own store.
         let options = Some(ReadOptions { r: Some(1), ..ReadOptions::default() });
         let request = GetRequest { options, ..get_request(key("docs", name.clone())) };
         let held = clients[id - 1].get(request).await.map(text).unwrap();
@@ -156,7 +156,7 @@ async fn assert_one_rule(cluster: &Cluster, clients: &[Client], round: usize, in
     }
 }
 
-/// Writes values of all sizes, so that versions meet in every epoch. Returns the keys that hold one for certain.
+/// Writes values of varying sizes, so that every epoch has conflicts. Returns the keys with an acknowledged write.
 async fn write(clients: Vec<Client>, mut dice: u64, stop: Arc<AtomicBool>) -> BTreeSet<String> {
     let mut acknowledged = BTreeSet::new();
     while !stop.load(Relaxed) {
@@ -172,7 +172,7 @@ async fn write(clients: Vec<Client>, mut dice: u64, stop: Arc<AtomicBool>) -> BT
     acknowledged
 }
 
-/// One node dies, now and then two, and comes back.
+/// Kills one node, or sometimes two, and restarts them. Returns their ids.
 async fn kill_some(cluster: &mut Cluster, dice: &mut u64) -> Vec<u64> {
     tokio::time::sleep(Duration::from_millis(roll(dice) % 700)).await;
     let (first, count) = (roll(dice) % 3, 1 + u64::from(roll(dice).is_multiple_of(4)));
@@ -184,7 +184,7 @@ async fn kill_some(cluster: &mut Cluster, dice: &mut u64) -> Vec<u64> {
     victims
 }
 
-/// Nothing is left to be mended, and all nodes list the same plugins.
+/// Asserts that all hints are delivered, the owners have converged, and all nodes list the same plugins.
 async fn assert_at_one(cluster: &Cluster, clients: &[Client]) {
     let owes_nothing = async |_: &Cluster| {
         let mut hints = 0;
@@ -193,14 +193,14 @@ async fn assert_at_one(cluster: &Cluster, clients: &[Client]) {
         }
         hints == 0
     };
-    cluster.eventually("nobody is owed anything", owes_nothing).await;
+    cluster.eventually("all hints are delivered", owes_nothing).await;
     let equal = async |cluster: &Cluster| {
         (1..=3).all(|id| {
             let compared = mks_repair(cluster.node(id));
             ["mended", "failed", "plugin_drift"].iter().all(|what| compared[what] == 0)
         })
     };
-    cluster.eventually("the owners are equal", equal).await;
+    cluster.eventually("the owners have converged", equal).await;
     let listed = |id| {
         let mut listed = done(&ask(cluster, id, &["plugin", "list"]));
         let plugins = listed["plugins"].as_array_mut().unwrap();
@@ -212,10 +212,10 @@ async fn assert_at_one(cluster: &Cluster, clients: &[Client]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_dies_while_resolvers_change_an_epoch_has_one_rule_and_all_owners_end_up_equal() {
+async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("whatever_dies_while_resolvers_change_an_epoch_has_one_rule", &reason),
+        Err(reason) => return skipped("each_epoch_has_one_resolver_despite_kills_during_resolver_changes", &reason),
     };
     let mut cluster = Cluster::of(3);
     done(&install(&cluster, 1, &built.biggest));
@@ -236,7 +236,7 @@ async fn whatever_dies_while_resolvers_change_an_epoch_has_one_rule_and_all_owne
         };
         let first = tokio::task::spawn_blocking(run.clone());
         let victims = kill_some(&mut cluster, &mut dice).await;
-        // Where the answer was lost the operator asks again.
+        // If the response was lost, the operator repeats the command.
         let mut answered = first.await.unwrap();
         let everywhere = async |_: &Cluster| {
             let known = rules.all_know(&clients, change).await;
@@ -262,5 +262,5 @@ async fn whatever_dies_while_resolvers_change_an_epoch_has_one_rule_and_all_owne
     cluster.nodes().for_each(Node::kill);
     let held = [1, 2, 3].map(|id| records(cluster.node(id)));
     assert!(held[0].len() >= acknowledged.len() && !acknowledged.is_empty());
-    assert!(held[0] == held[1] && held[1] == held[2], "owners hold other records");
+    assert!(held[0] == held[1] && held[1] == held[2], "the owners store different records");
 }

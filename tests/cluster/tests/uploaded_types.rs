@@ -1,5 +1,4 @@
-//! Data types that users install: from an empty folder to operations on a running cluster, to another version and back,
-//! into quarantine and out of it.
+//! Data types that users install: building, applying operations, upgrade and rollback, quarantine and release.
 
 use crate::plugins::{build_as, folder};
 use crate::plugins_life::{ask, done, install, refusal, shown};
@@ -7,23 +6,23 @@ use mks_tests_cluster::{Cluster, Output, mks, mks_repair, skipped};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-/// Components as an author would have built them, all of one name.
+/// Versions of one data type, built from the plugin template.
 struct Built {
     words: PathBuf,
-    /// Version 0.2.0: another answer to the same question.
+    /// Version 0.2.0: its view separates the words with commas.
     listed: PathBuf,
-    /// Version 0.3.0: traps at one operation.
+    /// Version 0.3.0: traps on the operation `add boom`.
     fragile: PathBuf,
-    /// Version 0.4.0: its join puts one text behind the other.
+    /// Version 0.4.0: its merge concatenates the texts, which breaks a law.
     lawless: PathBuf,
-    /// Version 0.5.0: it stores states in another form, and reads that form alone.
+    /// Version 0.5.0: writes and reads only a new state format.
     changed: PathBuf,
 }
 
 const READS: &str = "let mut words = BTreeSet::new();";
 const WRITES: &str = "for word in &self.0 {";
 
-/// Built once for all tests; `Err` when this machine lacks what that needs.
+/// Builds the plugins once for all tests. Returns `Err` if this machine lacks the tools.
 fn built() -> Result<&'static Built, String> {
     static BUILT: OnceLock<Result<Built, String>> = OnceLock::new();
     BUILT.get_or_init(all).as_ref().map_err(Clone::clone)
@@ -70,14 +69,14 @@ fn view(cluster: &Cluster, id: u64) -> Output {
     ask(cluster, id, &["view", "k", "--keyspace", "notes"])
 }
 
-/// What all nodes answer.
+/// Asserts that the view through every node returns `answer`.
 fn viewed(cluster: &Cluster, answer: &str) {
     for id in 1..=3 {
         assert_eq!(done(&view(cluster, id))["answer"], answer, "through node {id}");
     }
 }
 
-/// Waits until all nodes know what type a keyspace has.
+/// Waits until all nodes use `data_type` for the keyspace "notes".
 async fn typed_by(cluster: &Cluster, data_type: &str) {
     for id in 1..=3 {
         let knows = async |cluster: &Cluster| {
@@ -89,10 +88,10 @@ async fn typed_by(cluster: &Cluster, data_type: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_data_type_is_installed_takes_operations_is_upgraded_rolled_back_and_removed() {
+async fn a_data_type_is_installed_used_upgraded_rolled_back_and_removed() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_users_data_type_is_installed_takes_operations", &reason),
+        Err(reason) => return skipped("a_data_type_is_installed_used_upgraded_rolled_back_and_removed", &reason),
     };
     let mut cluster = Cluster::of(3);
     let (reason, said) = refusal(&install(&cluster, 1, &built.lawless));
@@ -133,7 +132,7 @@ async fn a_users_data_type_is_installed_takes_operations_is_upgraded_rolled_back
         let left = cluster.node(3).data_dir().join("plugins/components").read_dir().map_or(0, Iterator::count);
         left == 1 && shown(cluster, 3, "words@0.1.0").is_some_and(|shown| shown["here"]["ready"] == true)
     };
-    cluster.eventually("node 3 has what is left of them", back).await;
+    cluster.eventually("node 3 has fetched the remaining plugin", back).await;
     done(&apply(&cluster, 3, "add late"));
     viewed(&cluster, "bread late milk tea");
     let compared = mks_repair(cluster.node(1));
@@ -141,10 +140,10 @@ async fn a_users_data_type_is_installed_takes_operations_is_upgraded_rolled_back
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_type_that_keeps_trapping_is_quarantined_and_its_states_stay_for_the_version_before_it() {
+async fn a_trapping_data_type_is_quarantined_and_a_rollback_keeps_its_states() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_data_type_that_keeps_trapping_is_quarantined", &reason),
+        Err(reason) => return skipped("a_trapping_data_type_is_quarantined_and_a_rollback_keeps_its_states", &reason),
     };
     let cluster = Cluster::of(3);
     for component in [&built.words, &built.fragile] {
@@ -160,15 +159,15 @@ async fn a_data_type_that_keeps_trapping_is_quarantined_and_its_states_stay_for_
         assert!(["DATA_TYPE_FAILED", "QUARANTINED"].contains(&&*failed.0), "{failed:?}");
     };
     (0..10).for_each(|_| booms("k"));
-    assert!(shown(&cluster, 1, "words@0.3.0").unwrap()["quarantine"].is_null(), "one key stops no data type");
-    // Each owner counts alone, and no key has the same first owner as all others.
+    assert!(shown(&cluster, 1, "words@0.3.0").unwrap()["quarantine"].is_null(), "one key causes no quarantine");
+    // Each owner counts failures separately, and these keys have different first owners.
     (0..15).for_each(|number| booms(&format!("boom {number}")));
     for id in 1..=3 {
         let quarantined = async |cluster: &Cluster| {
             let output = view(cluster, id);
             output.status == 1 && refusal(&output).0 == "QUARANTINED"
         };
-        cluster.eventually("all nodes ask it nothing any more", quarantined).await;
+        cluster.eventually("the node rejects views during the quarantine", quarantined).await;
         let (reason, said) = refusal(&apply(&cluster, id, "add bread"));
         let way_out = "mks plugin alter words@0.3.0 --release";
         assert!(reason == "QUARANTINED" && said.contains(way_out), "{reason}: {said}");
@@ -185,15 +184,15 @@ async fn a_data_type_that_keeps_trapping_is_quarantined_and_its_states_stay_for_
     done(&ask(&cluster, 3, &["keyspace", "alter", "notes", "--datatype", "words@0.3.0"]));
     typed_by(&cluster, "words@0.3.0").await;
     let asks = async |cluster: &Cluster| apply(cluster, 1, "add bread").status == 0;
-    cluster.eventually("the node where it failed asks it again", asks).await;
+    cluster.eventually("the released plugin is called again", asks).await;
     viewed(&cluster, "boom bread milk tea");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_version_that_cannot_read_what_is_stored_is_refused_and_a_trial_compares_what_readers_get() {
+async fn an_incompatible_version_is_refused_and_a_shadow_compares_views() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_version_that_cannot_read_what_is_stored_is_refused", &reason),
+        Err(reason) => return skipped("an_incompatible_version_is_refused_and_a_shadow_compares_views", &reason),
     };
     let cluster = Cluster::of(3);
     for component in [&built.words, &built.listed, &built.changed] {

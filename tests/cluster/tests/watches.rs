@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Only a watch that hangs takes this long. A write that an owner has missed may need a round of anti-entropy.
+/// Only a hanging watch takes this long. A write that an owner has missed may need a round of anti-entropy.
 const PATIENCE: Duration = Duration::from_secs(150);
 
 async fn live(client: &Client, key: Key, scope: Scope) -> Watch {
@@ -28,7 +28,7 @@ async fn change_until(watch: &mut Watch, wanted: impl Fn(&Change) -> bool) -> Ch
     timeout(PATIENCE, found).await.expect("the change arrives")
 }
 
-/// What a watcher knows: partition and value by sort key.
+/// A watcher's copy of the data: the partition and the value, by sort key.
 type Mirror = BTreeMap<Vec<u8>, (u32, String)>;
 
 async fn follow_until(watch: &mut Watch, mirror: &mut Mirror, wanted: &BTreeMap<Vec<u8>, String>) {

@@ -6,7 +6,7 @@ use mks_tests_cluster::{Cluster, mks_binary, python_venv, run_patiently, skipped
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// A Python with Selenium. `None`: the test is skipped.
+/// A Python interpreter with Selenium. Returns `None` if the test is skipped.
 fn python_for(test: &str) -> Option<PathBuf> {
     static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     if lacks(test, &["chromium", "chromedriver"]) {
@@ -17,8 +17,8 @@ fn python_for(test: &str) -> Option<PathBuf> {
 }
 
 #[test]
-fn a_page_of_a_listed_site_writes_and_its_watch_waits_for_a_place() {
-    let Some(python) = python_for("a_page_of_a_listed_site") else { return };
+fn a_page_of_an_allowed_origin_writes_and_its_watch_waits_for_capacity() {
+    let Some(python) = python_for("a_page_of_an_allowed_origin") else { return };
     let mut cluster = Cluster::configured(1, "[limits]\nwatched_partitions_max = 1");
     let site = beside(&cluster, 8080).to_string();
     let node = cluster.node_mut(1);
@@ -36,7 +36,7 @@ async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let Some(python) = python_for("the_dashboard") else { return };
     let mut cluster = Cluster::of(3);
-    // The command on the page asks this test to start the node.
+    // The start command on the page creates a file, which signals this test to start the node.
     let (asked, setting) = (
         cluster.path("start-3"),
         format!("--set=cluster.start_command=touch {}{{node}}", cluster.path("start-").display()),

@@ -1,4 +1,4 @@
-//! A cluster among the programs around it: supervisors, proxies, Prometheus, collectors, browsers, containers.
+//! Integration with other programs: supervisors, proxies, Prometheus, trace collectors, browsers and containers.
 
 mod browser;
 mod monitoring;
@@ -26,7 +26,7 @@ fn beside(cluster: &Cluster, port: u16) -> SocketAddr {
     SocketAddr::new(cluster.node(1).client_address().ip(), port)
 }
 
-/// A server that is killed with its test.
+/// A server process that is killed on drop.
 struct Server(Child);
 
 impl Server {

@@ -21,12 +21,12 @@ async fn the_doctor_names_a_killed_node_once_with_the_command_that_starts_it() {
     let mut cluster = Cluster::of(3);
     let address = cluster.node(1).client_address().to_string();
     let doctor = || mks_at(&address, &["doctor"]);
-    cluster.eventually("all is well", async |_| doctor().status == 0).await;
+    cluster.eventually("the doctor reports no problems", async |_| doctor().status == 0).await;
     assert!(doctor().text().starts_with("OK: 3 of 3 nodes report that they serve, no problems\n"));
     cluster.node_mut(3).kill();
     let expected = "WARNING: all partitions have a quorum; 2 of 3 nodes report that they serve, 1 problem\n\
                     WARNING: n1, n2 report: n3 does not answer";
-    cluster.eventually("both others report it", async |_| doctor().text().starts_with(expected)).await;
+    cluster.eventually("both other nodes report node 3", async |_| doctor().text().starts_with(expected)).await;
     let output = doctor();
     assert!(output.text().contains("  run on the machine of n3: systemctl start mks\n"), "{output:?}");
     assert_eq!((output.status, &*output.stderr), (8, ""));

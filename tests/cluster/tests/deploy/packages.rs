@@ -14,7 +14,7 @@ fn isolated(script: &str, programs: &[&str], arguments: &[&str]) {
     if lacks(script, programs) {
         return;
     }
-    // For its directory, and so that few clusters run at a time.
+    // The empty cluster provides a temporary directory, and counts towards the limit on running clusters.
     let cluster = Cluster::empty();
     let paths = [repository("tests/cluster/shell").join(script), mks_binary(), cluster.path("")];
     let paths = paths.each_ref().map(|path| path.to_str().unwrap());
@@ -27,7 +27,7 @@ fn isolated(script: &str, programs: &[&str], arguments: &[&str]) {
 }
 
 #[test]
-fn the_debian_package_installs_a_user_and_a_valid_configuration_and_its_removal_keeps_the_data() {
+fn the_debian_package_installs_a_user_and_a_config_and_removal_keeps_the_data() {
     isolated("deb", &["dpkg-shlibdeps", "systemd-sysusers"], &[]);
 }
 

@@ -50,7 +50,7 @@ async fn probes_are_answered_while_clients_hold_all_connections() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn systemd_hears_of_start_reload_and_stop() {
+async fn systemd_is_notified_of_start_reload_and_stop() {
     let mut cluster = Cluster::empty();
     let systemd = UnixDatagram::bind(cluster.path("notify")).unwrap();
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();

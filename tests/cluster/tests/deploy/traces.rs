@@ -34,7 +34,7 @@ impl TraceService for Collector {
 }
 
 impl Collector {
-    /// For each commit of a trace: the spans from the client's request down to it.
+    /// For each commit span of a trace, the path of spans from the client's request down to that commit.
     fn paths(&self, trace: u8) -> BTreeSet<String> {
         let all = self.0.lock().unwrap();
         let spans = || all.iter().filter(|(_, span)| span.trace_id == [trace; 16]);
@@ -56,7 +56,7 @@ fn traceparent(trace: u8, flags: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_put_through_a_node_without_a_copy_is_one_trace_over_all_owners() {
+async fn a_put_through_a_non_owner_is_one_trace_over_all_owners() {
     let (mut cluster, collector) = (Cluster::empty(), Collector::default());
     for id in 1..=4 {
         let setup = if id == 1 { NodeSetup::founder(4) } else { NodeSetup::joiner(&[1]) };
@@ -70,7 +70,7 @@ async fn one_put_through_a_node_without_a_copy_is_one_trace_over_all_owners() {
     for id in 1..=4 {
         let client = cluster.node(id).client();
         cluster
-            .eventually("it is linked", async |_| client.members().await.unwrap().iter().all(|m| m.linked && m.alive))
+            .eventually("links are up", async |_| client.members().await.unwrap().iter().all(|m| m.linked && m.alive))
             .await;
         client.put_text("untraced", "value").await.unwrap();
     }

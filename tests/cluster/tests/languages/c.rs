@@ -4,7 +4,7 @@ use crate::plugins::{build, checked_with, json};
 use mks_tests_cluster::{mks, mks_patiently, skipped};
 
 #[test]
-fn a_resolver_in_c_is_built_and_checked_too_and_the_same_source_is_the_same_component() {
+fn a_c_resolver_builds_reproducibly_and_is_checked() {
     let home = tempfile::tempdir().unwrap();
     let mut hashes = Vec::new();
     for directory in ["first", "second"] {
@@ -13,7 +13,7 @@ fn a_resolver_in_c_is_built_and_checked_too_and_the_same_source_is_the_same_comp
         assert_eq!(made.status, 0, "{made:?}");
         match build(&place) {
             Ok(built) => hashes.push(built["hash"].clone()),
-            Err(reason) => return skipped("a_resolver_in_c_is_built_and_checked_too", &reason),
+            Err(reason) => return skipped("a_c_resolver_builds_reproducibly_and_is_checked", &reason),
         }
     }
     assert_eq!(hashes[0], hashes[1]);

@@ -6,8 +6,7 @@ use mks_tests_cluster::{Cluster, mks, mks_patiently, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// The resolver that comes with a new folder for JavaScript, built once for all tests; `Err` when this machine lacks
-/// what that needs.
+/// Builds the JavaScript template resolver once for all tests. Returns `Err` if this machine lacks the tools.
 fn javascript() -> Result<&'static Path, String> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let built = BUILT.get_or_init(|| {
@@ -22,10 +21,10 @@ fn javascript() -> Result<&'static Path, String> {
 }
 
 #[test]
-fn a_resolver_in_javascript_is_built_and_checked_too() {
+fn a_javascript_resolver_is_built_and_checked() {
     let component = match javascript() {
         Ok(component) => component.to_string_lossy(),
-        Err(reason) => return skipped("a_resolver_in_javascript_is_built_and_checked_too", &reason),
+        Err(reason) => return skipped("a_javascript_resolver_is_built_and_checked", &reason),
     };
     let checked = mks(&["plugin", "check", &component, "--cases", "20", "--json"]);
     let report = json(&checked);
@@ -42,13 +41,13 @@ fn a_resolver_in_javascript_is_built_and_checked_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_users_resolver_in_javascript_settles_conflicts() {
+async fn a_javascript_resolver_resolves_conflicts_on_a_cluster() {
     let component = match javascript() {
         Ok(component) => component,
-        Err(reason) => return skipped("a_users_resolver_in_javascript_settles_conflicts", &reason),
+        Err(reason) => return skipped("a_javascript_resolver_resolves_conflicts_on_a_cluster", &reason),
     };
     let cluster = &Cluster::of(3);
-    // It is large, and slow to try: every node compiles an engine for JavaScript.
+    // The install is slow, because the component contains a JavaScript engine that every node compiles.
     let (address, component) = (cluster.node(2).client_address().to_string(), component.to_string_lossy());
     done(&mks_patiently(&["--addr", &address, "--json", "plugin", "install", &component, "--wait", "300s"]));
     done(&ask(cluster, 3, &["keyspace", "create", "sketches", "--resolver", "biggest-js"]));

@@ -1,4 +1,4 @@
-//! Clients in other languages need nothing but the protos, or not even those.
+//! Python clients need only the protos, or only HTTP.
 
 use crate::security::{initialized, start, succeeds};
 use mks_tests_cluster::{Cluster, python_modules, python_venv, run, skipped};
@@ -7,18 +7,18 @@ use std::sync::OnceLock;
 
 const PACKAGES: [&str; 5] = ["grpcio", "grpcio-tools", "grpcio-reflection", "googleapis-common-protos", "requests"];
 
-/// A Python with the packages that clients need. The error says what this machine lacks.
+/// A Python interpreter with the packages that clients need. The error says what this machine lacks.
 pub(super) fn interpreter() -> &'static Result<PathBuf, String> {
     static PYTHON: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     PYTHON.get_or_init(|| python_venv(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-clients"), &PACKAGES))
 }
 
-/// Runs one of the scripts in `python/`. It must end with the word "fine".
+/// Runs one of the scripts in `python/`, and asserts that it prints "fine".
 fn python(test: &str, cluster: &Cluster, script: &str, arguments: &[&str]) {
     prints(test, cluster, &Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script), arguments, "fine");
 }
 
-/// Runs a program with modules that are made from the protos.
+/// Runs a Python program with the modules generated from the protos, and asserts that it prints `expected`.
 fn prints(test: &str, cluster: &Cluster, program: &Path, arguments: &[&str], expected: &str) {
     let python = match interpreter() {
         Ok(python) => python,
@@ -52,15 +52,15 @@ fn a_python_client_may_be_given_all_nodes_at_once() {
 }
 
 #[test]
-fn python_clients_hear_why_something_is_too_large() {
+fn python_clients_get_the_reason_when_a_request_is_too_large() {
     let cluster = Cluster::of(1);
     let node = cluster.node(1);
-    let test = "python_clients_hear_why_something_is_too_large";
+    let test = "python_clients_get_the_reason_when_a_request_is_too_large";
     python(test, &cluster, "sizes.py", &[&node.client_address().to_string(), &node.url("")]);
 }
 
 #[test]
-fn a_python_client_gets_in_with_a_token_or_a_certificate_and_not_without() {
+fn a_python_client_needs_a_token_or_a_certificate() {
     let mut cluster = initialized(3);
     start(&mut cluster);
     let (token, certs) = (succeeds(&cluster, "admin token create admin 2>/dev/null"), cluster.path("secure/admin"));
@@ -71,7 +71,7 @@ fn manual() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/clients")
 }
 
-/// The first block of this kind on the page for Python.
+/// The first code block of this kind in `docs/clients/python.md`.
 fn block(kind: &str) -> String {
     let page = std::fs::read_to_string(manual().join("python.md")).unwrap();
     page.split_once(&format!("```{kind}\n")).unwrap().1.split_once("```").unwrap().0.to_owned()

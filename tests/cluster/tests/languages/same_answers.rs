@@ -1,12 +1,12 @@
-//! One rule in Rust, C and JavaScript: all three give the same answers to the same conflicts, with clocks and sizes as
-//! large as on a running cluster.
+//! Differential test: a rule written in Rust, C and JavaScript resolves the same conflicts identically. The conflicts
+//! have timestamps and sizes as large as on a running cluster.
 
 use crate::plugins::{build, folder};
 use mks_tests_cluster::{mks, mks_patiently, skipped};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// Conflicts that two resolvers are compared with.
+/// The number of conflicts on which two resolvers are compared.
 const CASES: &str = "3000";
 
 struct Rule {
@@ -32,12 +32,12 @@ const RULES: [Rule; 3] = [
     Rule { name: "last-ten", sources: sources!("last-ten") },
 ];
 
-/// Where each language has its source, and what its tools leave in the folder.
+/// Each language, its source file, and its build cache in the plugin folder.
 const LANGUAGES: [(&str, &str, &str); 3] =
     [("rust", "src/lib.rs", "target"), ("c", "plugin.c", "target"), ("js", "plugin.js", "node_modules")];
 
 impl Rule {
-    /// Builds it in one of [`LANGUAGES`]; `Err` when this machine lacks what that needs.
+    /// Builds the rule in one of [`LANGUAGES`]. Returns `Err` if this machine lacks the tools.
     fn build(&self, language: usize) -> Result<PathBuf, String> {
         let (lang, file, kept) = LANGUAGES[language];
         let (folder, keep) = folder(&format!("{}-in-{lang}", self.name), kept);
@@ -47,7 +47,7 @@ impl Rule {
         keep();
         if let Some(sources) = self.sources {
             std::fs::write(folder.join(file), sources[language]).unwrap();
-            // Rules that look at values are of another world, and one of them reads JSON.
+            // Rules that read values need the world `value-resolver`, and one of them parses JSON.
             change(&folder.join("package.json"), "\"world\": \"resolver\"", "\"world\": \"value-resolver\"");
             change(&folder.join("Cargo.toml"), "[dependencies]\n", "[dependencies]\nserde_json = \"1\"\n");
         }

@@ -1,4 +1,4 @@
-//! What `mks --json` answered with a release, and whether it says the same today.
+//! Records the output of `mks --json` with a release, and compares it with the output of the current binary.
 
 use mks_tests_cluster::{Node, mks_at};
 use serde_json::{Value, json};
@@ -7,15 +7,15 @@ use std::fs;
 use std::ops::Index;
 use std::path::Path;
 
-/// What changes from read to read, from node to node, or with time.
+/// Fields whose values differ between reads, between nodes, or over time.
 const VOLATILE: [&str; 4] = ["context", "epoch", "here", "node"];
 
-/// One command and what came of it.
+/// A command with its exit code and its output.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Answer {
     pub(super) command: Vec<String>,
     status: i64,
-    /// Null where it printed none.
+    /// Null if the command printed no JSON.
     json: Value,
 }
 
@@ -27,19 +27,19 @@ impl Index<&str> for Answer {
     }
 }
 
-/// Asks a node about what lies on its own disk, where the command can say so.
+/// Runs a command on a node. `get` and `view` use R = 1, so that they read the node's own store.
 pub(super) fn said(node: &Node, command: &[String]) -> Answer {
     let own: &[&str] = if matches!(command[0].as_str(), "get" | "view") { &["--r", "1"] } else { &[] };
     let words: Vec<&str> = ["--json"].into_iter().chain(command.iter().map(String::as_str)).collect();
     let output = mks_at(&node.client_address().to_string(), &[&words, own].concat());
     let json = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
-    // An absent key is an answer, all else is not.
+    // Exit code 3 means an absent key. Any other failure fails the test.
     assert!(matches!(output.status, 0 | 3), "{command:?}: {output:?}");
     Answer { command: command.to_vec(), status: output.status.into(), json }
 }
 
 impl Answer {
-    /// Fields may be added, and none may be gone or say something else.
+    /// Asserts that no field is missing or changed in `now`. New fields are allowed.
     pub(super) fn assert_same(&self, now: &Self, place: &str) {
         assert_eq!(self.status, now.status, "{place}: {:?}: was {self:?}, is {now:?}", self.command);
         if let Some(lost) = lost(&self.json, &now.json, "") {
@@ -52,7 +52,7 @@ impl Answer {
     }
 }
 
-/// The first thing of `old` that `new` does not say.
+/// The path of the first field of `old` that is missing or different in `new`.
 fn lost(old: &Value, new: &Value, path: &str) -> Option<String> {
     match (old, new) {
         (Value::Object(old), Value::Object(new)) => old.iter().find_map(|(name, value)| {
@@ -70,7 +70,7 @@ fn lost(old: &Value, new: &Value, path: &str) -> Option<String> {
     }
 }
 
-/// Hints that were waiting, and what was answered.
+/// Reads the number of pending hints and the recorded answers from a file.
 pub(super) fn read(path: &Path) -> (u64, Vec<Answer>) {
     let text = fs::read_to_string(path).unwrap();
     let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("a line of JSON"));
@@ -92,7 +92,7 @@ pub(super) fn write(path: &Path, hints: u64, answers: &[Answer]) {
 }
 
 #[test]
-fn what_is_added_is_fine_and_what_is_gone_is_named() {
+fn added_fields_are_allowed_and_missing_or_changed_fields_are_reported() {
     let old = json!({ "a": [{ "b": 1 }], "context": "x" });
     assert_eq!(lost(&old, &json!({ "a": [{ "b": 1, "c": 2 }], "context": "y", "d": 3 }), ""), None);
     assert_eq!(lost(&old, &json!({ "a": [{ "c": 1 }], "context": "x" }), ""), Some(".a[0].b".into()));

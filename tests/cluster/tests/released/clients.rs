@@ -1,4 +1,4 @@
-//! What clients keep from a release stays valid: passwords, API tokens, request ids, exports, and the tokens of pages,
+//! Client state from a release stays valid: passwords, API tokens, request ids, exports, and the tokens of pages,
 //! watches and sessions.
 //!
 //! The archive `cluster-users` has a cluster with access control, and the files of its clients in the folder `clients`.
@@ -13,10 +13,10 @@ use std::fs;
 use std::time::UNIX_EPOCH;
 
 const CASE: Case = Case { name: "cluster-users", place: 8, engine: "fjall", nodes: 3, away: None };
-/// Runs the commands that follow as an administrator, among the files of the clients.
+/// A shell prefix that changes to the folder `clients` and authenticates as an administrator.
 const AS_ADMIN: &str = "cd clients; export MKS_TOKEN=$(cat admin.token)";
 
-/// What clients and operators do with the release. Each file in `clients` is something that they keep.
+/// The commands that clients and operators run with the release. The files in `clients` are the state that they keep.
 const WITH_THE_RELEASE: &str = r#"
 mkdir clients; cd clients
 next() { sed -n 's/.*"next": *"\([^"]*\)".*/\1/p'; }
@@ -129,10 +129,10 @@ fn assert_exports_are_imported(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_drops_and_all_that_clients_kept_from_a_release_stay_valid() {
+async fn users_dropped_keyspaces_and_client_state_of_a_release_stay_valid() {
     for archive in releases(&CASE) {
         let mut cluster = unpacked(&CASE, &archive);
-        // Receipts last ten minutes, so the clocks continue where the release stopped.
+        // Receipts of request ids expire after ten minutes, so the clocks continue where the release stopped.
         let closed_ms: i128 = fs::read_to_string(cluster.path("clients/closed_ms")).unwrap().parse().unwrap();
         let offset = format!("--test-clock-offset-ms={}", closed_ms - now_ms());
         cluster.nodes().for_each(|node| node.set_arguments(&[&offset]));
@@ -142,7 +142,7 @@ async fn users_drops_and_all_that_clients_kept_from_a_release_stay_valid() {
         let admin = |commands: &str| succeeds(&cluster, &format!("{AS_ADMIN}; {commands}"));
 
         add(&cluster, 2, true).await;
-        assert_eq!(admin("mks counter get page --keyspace hits"), "5", "the receipt shows that it was counted");
+        assert_eq!(admin("mks counter get page --keyspace hits"), "5", "the retry is deduplicated");
         fails(&cluster, &format!("{AS_ADMIN}; mks get old --keyspace dropped"), "UNKNOWN_KEYSPACE");
         assert_eq!(admin("mks list --keyspace reused --count; mks get new --keyspace reused"), "1\nvalue");
         assert_rights(&cluster, now_ms() - closed_ms);

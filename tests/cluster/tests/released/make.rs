@@ -1,4 +1,4 @@
-//! Makes the archives that [`super`] opens, with the binary of a release. `./dev keep-release` runs this.
+//! Creates the archives that [`super`] opens, with the binary of a release. `./dev keep-release` runs this module.
 
 use super::answers::{self, Answer, said};
 use super::{ANSWERS, CASES, Case, DIRECTORY};
@@ -7,13 +7,13 @@ use mks_tests_cluster::{Cluster, NodeSetup, mks, mks_at, mks_patiently, run};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where the archives go.
+/// The environment variable with the output directory.
 const OUT: &str = "MKS_DATA_OUT";
-/// Small files: no buffer holds more than these nodes have.
+/// A small memory budget for the engine, which keeps the files small.
 const SMALL: &str = "memory_bytes = 16_777_216\n";
 
-/// What operators and clients do while all nodes are up, one command a line. `_` is a space, `LONG` a file, and
-/// `COPIES` fewer copies than the keyspace "default" has, where there are several nodes.
+/// The commands that run while all nodes are up, one per line. `_` stands for a space and `LONG` for a file. `COPIES`
+/// is a replication factor below that of the keyspace "default", or 1 on a single node.
 pub(super) const FIRST: &str = "
 keyspace create pairs --n COPIES
 keyspace create seats --resolver first-write-wins
@@ -57,7 +57,7 @@ apply ann set_mail_a@example.org --keyspace users
 apply high offer_12 --keyspace peaks
 apply today add_ann --keyspace guests
 ";
-/// And after one node went away.
+/// The commands that run after one node has stopped.
 pub(super) const LAST: &str = "
 put missed value
 put plain third
@@ -67,7 +67,7 @@ put basket 1_cheese --keyspace baskets
 counter add page 5 --keyspace hits
 set rm post green --keyspace tags
 ";
-/// What is asked at the end.
+/// The queries whose output is recorded at the end.
 const ASKED: &str = "
 get plain
 get empty
@@ -105,7 +105,8 @@ pub(super) fn commands(text: &str, case: &Case, long: &Path) -> Vec<Vec<String>>
     text.lines().filter(|line| !line.is_empty()).map(|line| line.split(' ').map(word).collect()).collect()
 }
 
-/// The adapters of a node, as TOML: a cluster has all kinds, a single node all at once.
+/// The adapters of a node, as TOML. The nodes of a cluster have none, `compress` and `encrypt`; a single node has both
+/// adapters.
 fn adapters(case: &Case, id: u64, key: &Path) -> String {
     let encrypt = format!("{{ name = \"encrypt\", secrets = {{ key = {key:?} }} }}");
     let engine = case.engine;
@@ -124,7 +125,7 @@ pub(super) fn start(case: &Case) -> Cluster {
     for id in case.ids() {
         let setup = if id == 1 { NodeSetup::founder(case.nodes as u32) } else { NodeSetup::joiner(&[1]) };
         let node = cluster.add(id, &setup.with_adapter(&adapters(case, id, &key)).with(SMALL));
-        // Few partitions have few sums.
+        // Few partitions keep the digest table small.
         node.set_arguments(&["--set", "cluster.partition_bits=3"]);
         node.start();
     }
@@ -132,12 +133,12 @@ pub(super) fn start(case: &Case) -> Cluster {
     cluster
 }
 
-/// What is asked of every node, once all of [`FIRST`] and [`LAST`] was done.
+/// The queries to run on every node after [`FIRST`] and [`LAST`].
 pub(super) fn asked(case: &Case, long: &Path) -> Vec<Vec<String>> {
     commands(ASKED, case, long)
 }
 
-/// Every command is done.
+/// Runs the commands, and asserts that each succeeds.
 pub(super) fn perform(addresses: &str, commands: &[Vec<String>]) {
     for command in commands {
         let output = mks_at(addresses, &command.iter().map(String::as_str).collect::<Vec<_>>());
@@ -145,11 +146,11 @@ pub(super) fn perform(addresses: &str, commands: &[Vec<String>]) {
     }
 }
 
-/// What the nodes of `ids` say, once they say the same.
+/// Waits until the nodes `ids` return the same answers to the queries, and returns those answers.
 pub(super) async fn agreed(cluster: &Cluster, ids: &[u64], asked: &[Vec<String>]) -> Vec<Answer> {
     let mut answers = Vec::new();
     cluster
-        .eventually("all nodes hold the same", async |cluster| {
+        .eventually("all nodes return the same answers", async |cluster| {
             answers = asked.iter().map(|command| said(cluster.node(ids[0]), command)).collect();
             ids.iter().all(|id| answers.iter().all(|answer| answer.is_same(&said(cluster.node(*id), &answer.command))))
         })
@@ -195,7 +196,7 @@ async fn make(case: &Case, plugin: &str, out: &Path) {
     pack(&mut cluster, ANSWERS, &out.join(case.name).with_extension("tar.xz"));
 }
 
-/// Packs the keys, the configs and data of stopped nodes, and one `more` file or folder.
+/// Packs the keys, the configs and data of stopped nodes, and the file or folder `more`.
 pub(super) fn pack(cluster: &mut Cluster, more: &str, archive: &Path) {
     let directory = cluster.path("").to_string_lossy().trim_end_matches('/').to_owned();
     let mut files = ["cluster.key", "storage.key", more].map(str::to_owned).to_vec();
@@ -205,7 +206,7 @@ pub(super) fn pack(cluster: &mut Cluster, more: &str, archive: &Path) {
         files.extend(["mks.toml", "data"].map(|name| format!("node-{}/{name}", node.id())));
     }
     let archive = archive.to_string_lossy();
-    // Native code is a cache, and larger than all else.
+    // Leave out the native code: it is only a cache, and larger than everything else.
     let how = [
         "--create",
         "--exclude=plugins/native",
@@ -233,7 +234,7 @@ async fn close_the_data_directories_of_a_release() {
     let out = out_directory();
     let directory = tempfile::tempdir().unwrap();
     let place = directory.path().join("biggest").to_string_lossy().into_owned();
-    // In C it is small, and built in no time.
+    // A plugin in C is small and builds quickly.
     assert_eq!(mks(&["plugin", "new", "biggest", "--lang", "c", "--directory", &place]).status, 0);
     let built = build(&place).unwrap_or_else(|reason| panic!("no plugin can be built here: {reason}"));
     for case in &CASES {

@@ -1,7 +1,8 @@
-//! Data directories that a release has closed, as fixtures: the present binary opens them and finds everything.
+//! Backward compatibility: the current binary opens data directories that a release wrote, and finds all data.
 //!
-//! `tests/released/RELEASE/data/` has an archive for each [`Case`]: the data directories and configs of its nodes, the
-//! keys, and what the release answered about every value (`answers.jsonl`). `./dev keep-release` makes them: [`make`].
+//! `tests/released/RELEASE/data/` has an archive for each [`Case`]. It contains the nodes' data directories and
+//! configs, the keys, and the release's response for every value (`answers.jsonl`). `./dev keep-release` creates the
+//! archives with [`make`].
 
 mod answers;
 mod clients;
@@ -20,23 +21,23 @@ use std::fs;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-/// Stands for the test's own directory in the configs of an archive.
+/// The placeholder for the test's directory in the configs of an archive.
 const DIRECTORY: &str = "@DIRECTORY@";
 const ANSWERS: &str = "answers.jsonl";
 
-/// Nodes that were closed together.
+/// The cluster in one archive.
 struct Case {
-    /// Of the archive.
+    /// The name of the archive.
     name: &'static str,
-    /// The addresses of its nodes, which lie in their epoch log: see [`Cluster::at`].
+    /// The fixed network of the nodes ([`Cluster::at`]), because their addresses are stored in the epoch log.
     place: u8,
     engine: &'static str,
     nodes: u64,
-    /// The node that was down when the last writes came, so that the others kept hints for it.
+    /// The node that was down during the last writes, so that the others stored hints for it.
     away: Option<u64>,
 }
 
-/// Each node of a cluster has other adapters in front of its engine, and hints lie behind each of them in some case.
+/// The nodes of a cluster have different adapters. `away` varies, so that some case has hints behind each adapter.
 const CASES: [Case; 6] = [
     Case { name: "cluster-fjall", place: 1, engine: "fjall", nodes: 3, away: Some(3) },
     Case { name: "cluster-rocksdb", place: 2, engine: "rocksdb", nodes: 3, away: Some(1) },
@@ -48,7 +49,7 @@ const CASES: [Case; 6] = [
 
 impl Case {
     fn named(name: &str) -> &'static Self {
-        CASES.iter().find(|case| case.name == name).expect("a case of the list")
+        CASES.iter().find(|case| case.name == name).expect("the case exists")
     }
 
     fn ids(&self) -> std::ops::RangeInclusive<u64> {
@@ -56,7 +57,7 @@ impl Case {
     }
 }
 
-/// Directories of releases that left data of this case.
+/// The archives of this case, from all releases.
 fn releases(case: &Case) -> Vec<PathBuf> {
     let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../released");
     let archives = fs::read_dir(all).unwrap().map(|entry| entry.unwrap().path().join("data").join(case.name));
@@ -82,7 +83,7 @@ fn unpacked(case: &Case, archive: &Path) -> Cluster {
     cluster
 }
 
-/// Every hint that lay on the disks has reached its owner.
+/// Waits until every hint in the archive is delivered to its owner.
 async fn assert_delivered(cluster: &Cluster, case: &Case, hints: u64) {
     let delivered = async |cluster: &Cluster| {
         let (mut waiting, mut replayed) = (0, 0.0);
@@ -96,7 +97,8 @@ async fn assert_delivered(cluster: &Cluster, case: &Case, hints: u64) {
     cluster.eventually(&format!("all {hints} hints are delivered"), delivered).await;
 }
 
-/// What the release knew can still be changed: siblings by the context that it gave to a reader, counters, keys.
+/// Asserts that data of the release can still be changed: siblings (with a context from the release), counters and
+/// plain keys.
 fn assert_goes_on(cluster: &Cluster, answers: &[Answer]) {
     let addresses = cluster.addresses();
     let done = |arguments: &[&str]| {
@@ -114,19 +116,19 @@ fn assert_goes_on(cluster: &Cluster, answers: &[Answer]) {
     done(&["counter", "add", "page", "--keyspace", "hits"]);
     assert_eq!(done(&["counter", "get", "page", "--keyspace", "hits"]), (before + 1).to_string());
 
-    // The installed plugin settles new conflicts: the biggest value stays.
+    // The installed plugin resolves new conflicts: the biggest value stays.
     done(&["put", "later", "a longer one", "--keyspace", "docs"]);
     done(&["put", "later", "short", "--keyspace", "docs"]);
     assert_eq!(done(&["get", "later", "--keyspace", "docs"]), "a longer one");
 }
 
-/// The disk of a stopped node without adapters still knows that this key was deleted.
+/// Asserts that a stopped node without adapters still stores a tombstone for `key`.
 fn assert_tombstone(node: &Node, key: &str) {
     let store = mks_store::open(&Options { directory: node.data_dir().join("store"), ..Options::default() }).unwrap();
     let mut deleted = false;
     let visit = &mut |engine_key: &[u8], value: &[u8]| {
         if engine_key.windows(key.len()).any(|part| part == key.as_bytes()) {
-            let record = Record::decode(&value.to_vec().into()).expect("a whole record");
+            let record = Record::decode(&value.to_vec().into()).expect("the record decodes");
             deleted = record.versions().iter().all(|version| version.value.is_none());
         }
         ControlFlow::Continue(())
@@ -154,7 +156,7 @@ async fn assert_opens(name: &str) {
         }
         assert_goes_on(&cluster, &answers);
         for node in cluster.nodes() {
-            assert!(node.terminate().success(), "node {} stops well", node.id());
+            assert!(node.terminate().success(), "node {} stops cleanly", node.id());
         }
         if case.engine == "fjall" && case.nodes > 1 {
             assert_tombstone(cluster.node(1), "gone");
@@ -163,31 +165,31 @@ async fn assert_opens(name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_a_release_closed_on_fjall_opens_with_all_it_held() {
+async fn a_released_cluster_on_fjall_opens_with_all_its_data() {
     assert_opens("cluster-fjall").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_a_release_closed_on_rocksdb_opens_with_all_it_held() {
+async fn a_released_cluster_on_rocksdb_opens_with_all_its_data() {
     assert_opens("cluster-rocksdb").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_a_release_closed_on_bitcask_opens_with_all_it_held() {
+async fn a_released_cluster_on_bitcask_opens_with_all_its_data() {
     assert_opens("cluster-bitcask").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_that_a_release_closed_on_fjall_opens_with_all_it_held() {
+async fn a_released_single_node_on_fjall_opens_with_all_its_data() {
     assert_opens("single-fjall").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_that_a_release_closed_on_rocksdb_opens_with_all_it_held() {
+async fn a_released_single_node_on_rocksdb_opens_with_all_its_data() {
     assert_opens("single-rocksdb").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_node_that_a_release_closed_on_bitcask_opens_with_all_it_held() {
+async fn a_released_single_node_on_bitcask_opens_with_all_its_data() {
     assert_opens("single-bitcask").await;
 }

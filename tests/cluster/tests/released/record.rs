@@ -1,7 +1,7 @@
-//! Writes down what the nodes of a release say to each other, for the tests that replay it (`host/node`).
+//! Records the peer messages of a release, for the tests that replay them (`host/node`).
 //!
-//! Every node names an address of a recorder as its own peer address. The recorder passes calls and datagrams on, and
-//! keeps the shortest message of each shape.
+//! Every node advertises the address of a recording proxy as its peer address. The proxy forwards calls and datagrams,
+//! and keeps the shortest message of each shape.
 
 use super::make::{FIRST, LAST, commands, perform};
 use super::{CASES, Case};
@@ -32,16 +32,16 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
-/// Where the file goes.
+/// The environment variable with the output file.
 const OUT: &str = "MKS_WIRE_OUT";
-/// Of [`Cluster::at`].
+/// The fixed network for [`Cluster::at`].
 const PLACE: u8 = 7;
-/// A recorder has the host number of its node and this.
+/// A recorder's last address byte is that of its node plus this offset.
 const ASIDE: u8 = 100;
-/// Shapes that are kept of one kind of message.
+/// Limit on the shapes that are kept for one kind of message.
 const SHAPES_MAX: usize = 12;
 
-/// Lines by kind and shape.
+/// The recorded lines, by message kind and shape.
 #[derive(Clone, Default)]
 struct Kept(Arc<Mutex<BTreeMap<String, BTreeMap<String, String>>>>);
 
@@ -61,7 +61,7 @@ impl Kept {
 
     fn message(&self, message: &PeerMessage) {
         let mut text = format!("{message:?}");
-        // These carry another message as bytes.
+        // Forwarded requests and replies carry another message as bytes.
         match &message.body {
             Some(Body::Forward(forward)) => add(&mut text, ForwardedRequest::decode(forward.request.clone())),
             Some(Body::Forwarded(forwarded)) => add(&mut text, ForwardedReply::decode(forwarded.reply.clone())),
@@ -72,7 +72,7 @@ impl Kept {
 }
 
 fn add(text: &mut String, inner: Result<impl Debug, impl Debug>) {
-    write!(text, "{:?}", inner.expect("nodes of a release write what they read")).unwrap();
+    write!(text, "{:?}", inner.expect("the inner message decodes")).unwrap();
 }
 
 /// The names of the variants in a debug text: `Sync Root`.
@@ -84,7 +84,8 @@ fn variants(text: &str) -> String {
     names.take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// A debug text without its values: zero and false are told from all else, as they are not written.
+/// Reduces a debug text to its shape by removing strings and numbers. Zero and false stay distinct from other values,
+/// because protobuf does not encode them.
 fn shape(text: &str) -> String {
     let (mut shape, mut quoted, mut before) = (String::new(), false, ' ');
     for sign in text.chars() {
@@ -108,7 +109,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Stands before the peer port of one node.
+/// A recording proxy for the peer port of one node.
 struct Recorder {
     node: PeerClient<Channel>,
     kept: Kept,
@@ -152,27 +153,27 @@ impl Peer for Recorder {
     }
 }
 
-/// Takes the place of a node's peer port, TCP and UDP.
+/// Starts a TCP and UDP recording proxy for the peer port `node`, and returns the proxy's address.
 async fn stand_before(node: SocketAddr, kept: Kept) -> SocketAddr {
-    let SocketAddr::V4(own) = node else { unreachable!("nodes of tests have addresses of the fourth version") };
+    let SocketAddr::V4(own) = node else { unreachable!("test nodes have IPv4 addresses") };
     let [a, b, c, host] = own.ip().octets();
     let place = SocketAddr::from((Ipv4Addr::new(a, b, c, host + ASIDE), node.port()));
-    let listener = TcpListener::bind(place).await.expect("the place is free");
+    let listener = TcpListener::bind(place).await.expect("the address is free");
     let client = PeerClient::new(Endpoint::from_shared(format!("http://{node}")).unwrap().connect_lazy());
     let recorder = PeerServer::new(Recorder { node: client, kept: kept.clone() });
     tokio::spawn(Server::builder().add_service(recorder).serve_with_incoming(TcpListenerStream::new(listener)));
-    let socket = UdpSocket::bind(place).await.expect("the place is free");
+    let socket = UdpSocket::bind(place).await.expect("the address is free");
     tokio::spawn(async move {
         let mut datagram = [0; 2_048];
         while let Ok((length, _)) = socket.recv_from(&mut datagram).await {
             let bytes = &datagram[..length];
-            // The sender follows the version and the cluster.
+            // The sender's id follows the version and the cluster id in the header.
             kept.keep(
                 format!("gossip of {}", hex(&bytes[9..17])),
                 length.to_string(),
                 format!("gossip {}", hex(bytes)),
             );
-            // What is lost was gossip.
+            // Gossip tolerates lost datagrams.
             drop(socket.send_to(bytes, node).await);
         }
     });
@@ -190,7 +191,8 @@ async fn add_node(cluster: &mut Cluster, id: u64, kept: &Kept) {
     node.start();
 }
 
-/// Pages, watches, session tokens and retries through one node. It owns only some keys of the keyspace `pairs`.
+/// Runs paged queries, watches, session reads and retries through one node. The node owns only some keys of the
+/// keyspace `pairs`.
 fn query(cluster: &Cluster, id: u64) {
     let commands = format!(
         "MKS_ADDR={address}
@@ -210,7 +212,7 @@ fn query(cluster: &Cluster, id: u64) {
     succeeds(cluster, &commands);
 }
 
-/// Entries of the epoch log for a dropped keyspace and for access control.
+/// Commands that create epoch log entries for a dropped keyspace and for access control.
 const ADMINISTRATION: &str = r#"
 mks keyspace drop letters --yes
 root() { mks --cluster-key cluster.key "$@"; }
@@ -259,7 +261,7 @@ async fn write_what_nodes_say() {
     cluster.node_mut(3).start();
     cluster.wait_ready();
     cluster.wait_back(3).await;
-    // Each node is asked: one that owns no copy hands the request on.
+    // Send requests through every node, so that non-owners forward them.
     for (i, id) in (0..30).zip([1, 2, 3].into_iter().cycle()) {
         let address = cluster.node(id).client_address().to_string();
         drop(mks_at(&address, &["get", &format!("pair-{i}"), "--keyspace", "pairs"]));
@@ -267,7 +269,7 @@ async fn write_what_nodes_say() {
         drop(mks_at(&address, &["get", &format!("none-{i}"), "--keyspace", "pairs"]));
     }
     (1..=3).for_each(|id| query(&cluster, id));
-    // A fourth node takes its share, and all owners compare what they hold.
+    // A fourth node takes over partitions, and then all owners run anti-entropy.
     add_node(&mut cluster, 4, &kept).await;
     cluster.wait_ready();
     let accepted = mks_at(&cluster.addresses(), &["node", "accept", "4", "--wait"]);
@@ -276,7 +278,7 @@ async fn write_what_nodes_say() {
     let status = mks_json(&cluster.addresses(), &["status"]);
     for id in 1..=4 {
         drop(mks_at(&cluster.node(id).client_address().to_string(), &["repair"]));
-        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops well");
+        assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     }
     let mut text = String::from("# Written by `./dev keep-release`. See host/cli/tests/released/wire.rs.\n");
     writeln!(text, "key {}", fs::read_to_string(cluster.key_path()).unwrap().trim()).unwrap();

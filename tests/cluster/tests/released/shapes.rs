@@ -1,7 +1,8 @@
-//! What scripts and dashboards read from a whole cluster: fields of `mks --json`, and series of `/metrics`.
+//! Backward compatibility of what scripts and dashboards read: the fields of `mks --json`, and the series of
+//! `/metrics`.
 //!
-//! A release leaves them in `tests/released/RELEASE/answers.txt`, one a line. Each must still be there, with a value of
-//! the same type. The cluster is the one of the archive `cluster-fjall`, so that both saw the same data.
+//! `tests/released/RELEASE/answers.txt` lists those of a release, one per line. Each must still exist, with a value of
+//! the same type. Both binaries run on the archive `cluster-fjall`, so they have the same data.
 
 use super::{Case, unpacked};
 use mks_tests_cluster::{Cluster, Node, mks_at};
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where [`write_the_shapes`] writes.
+/// The environment variable with the output directory of [`write_the_shapes`].
 const OUT: &str = "MKS_ANSWERS_OUT";
 const FILE: &str = "answers.txt";
 
@@ -59,7 +60,7 @@ fn add(path: &str, value: &Value, shapes: &mut Shapes) {
     shapes.entry(path.to_owned()).or_default().insert(kind);
 }
 
-/// All that a running cluster of the archive shows.
+/// Collects the JSON fields and the metric series of a running cluster.
 fn shapes(cluster: &Cluster) -> Shapes {
     let mut shapes = Shapes::new();
     for command in COMMANDS {
@@ -72,7 +73,7 @@ fn shapes(cluster: &Cluster) -> Shapes {
     for line in cluster.node(1).metrics().lines().filter(|line| !line.starts_with('#')) {
         let series = line.split([' ', '{']).next().unwrap_or_default();
         let labels = line.split("=\"").filter_map(|part| part.rsplit([',', '{']).next()).collect::<Vec<_>>();
-        // The last part is behind the last label.
+        // The last part follows the last label's `=`, so it is not a label name.
         let labels = labels[..labels.len().saturating_sub(1)].join(",");
         shapes.entry(format!("metric {series}{{{labels}}}")).or_default().insert("number");
     }
@@ -97,28 +98,28 @@ async fn scripts_and_dashboards_of_a_release_find_every_field() {
         let shapes = shapes(&opened(&archive).await);
         let is_kept = |line: &&str| {
             let (path, kind) = line.rsplit_once(" = ").expect("a path and its type");
-            // What is null now may have a value at another time.
+            // A field that is null in this run may have a value in another run.
             shapes.get(path).is_some_and(|kinds| kinds.contains(kind) || kinds.contains("null"))
         };
         let lost: Vec<&str> = released.lines().filter(|line| !line.starts_with('#') && !is_kept(line)).collect();
         assert!(released.lines().count() > 300, "the release left nothing to compare with");
         assert!(
             lost.is_empty(),
-            "{} promised, and it is gone or of another type:\n{}",
+            "fields of {} are missing or have another type:\n{}",
             release.display(),
             lost.join("\n")
         );
     }
 }
 
-/// `./dev keep-release` runs this with the binary of the release, when its archives are there.
+/// `./dev keep-release` runs this test with the binary of the release, after it has created the archives.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "writes a file for a release"]
 async fn write_the_shapes() {
     let release = PathBuf::from(std::env::var_os(OUT).expect("MKS_ANSWERS_OUT names the directory of the release"));
     let archive = release.join("data/cluster-fjall.tar.xz");
     let first = shapes(&opened(&archive).await);
-    // What is not there every time is no promise.
+    // Only fields that appear in both runs are guaranteed.
     let second = shapes(&opened(&archive).await);
     let mut text = String::from("# Written by `./dev keep-release`. See tests/cluster/tests/released/shapes.rs.\n");
     for (path, kinds) in &first {

@@ -1,6 +1,6 @@
-//! A cluster of a release gets the present binary, one node after the other, while clients go on.
+//! A rolling upgrade from a release to the current binary, under load.
 //!
-//! `./dev test-upgrade` runs this: it names the binary of the release in `MKS_OLD_BIN`.
+//! `./dev test-upgrade` runs these tests, with the binary of the release in `MKS_OLD_BIN`.
 
 use super::answers::Answer;
 use super::make::{FIRST, LAST, agreed, asked, commands, perform};
@@ -12,13 +12,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// Names the binary of the release.
+/// The environment variable with the binary of the release.
 const OLD: &str = "MKS_OLD_BIN";
 const IDS: [u64; 3] = [1, 2, 3];
 /// Keys that clients put, delete and read at the same time.
 const KEYS: u64 = 60;
 
-/// Each node is asked for everything that changes something, and all agree on what came of it.
+/// Sends several kinds of writes and configuration changes through each node, and asserts that all nodes agree on the
+/// counter.
 async fn assert_all_goes_on(cluster: &Cluster, old: &str, stage: usize) {
     let count = |id: u64| {
         let output =
@@ -42,7 +43,7 @@ async fn assert_all_goes_on(cluster: &Cluster, old: &str, stage: usize) {
             "node list".to_owned(),
         ];
         for command in commands {
-            // The command line of the release speaks to new nodes, and the new one to old nodes.
+            // Use the release's command line for node 2 and the current one for the others, to test mixed versions.
             let words: Vec<&str> = ["--addr", &address].into_iter().chain(command.split(' ')).collect();
             let output = if id == 2 { run(old, &words, b"") } else { mks_at(&address, &words[2..]) };
             assert_eq!(output.status, 0, "stage {stage}, node {id}: {command}: {output:?}");
@@ -54,7 +55,7 @@ async fn assert_all_goes_on(cluster: &Cluster, old: &str, stage: usize) {
 }
 
 async fn restart(cluster: &mut Cluster, id: u64) {
-    assert!(cluster.node_mut(id).terminate().success(), "node {id} stops well");
+    assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     cluster.node_mut(id).set_binary(None);
     cluster.node_mut(id).start();
     cluster.node_mut(id).wait_ready();
@@ -98,7 +99,7 @@ async fn assert_upgrades(order: [u64; 3]) {
     report.assert_unnoticed(&clients[1]).await;
     history.assert_settled(&cluster, &clients).await;
 
-    // Whatever the new binary writes in a form of its own by now, it reads again.
+    // Restart all nodes, to check that the new binary reads the formats that it has written since the upgrade.
     cluster.nodes().for_each(|node| assert!(node.terminate().success()));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();

@@ -1,4 +1,4 @@
-//! An open cluster gets TLS, users and another cluster key, node by node and under load.
+//! Enables TLS and users on an open cluster, and rotates the cluster key, node by node and under load.
 
 use super::{IDS, all_linked, client, fails, init, machines, setup, start, succeeds, tls_section, until_prints};
 use mks_client::Client;
@@ -68,7 +68,7 @@ async fn change_over(old: Option<&Path>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_open_cluster_gets_tls_and_users_and_clients_notice_nothing() {
+async fn enabling_tls_and_users_on_a_running_cluster_fails_no_request() {
     change_over(None).await;
 }
 
@@ -79,7 +79,7 @@ async fn a_cluster_of_a_release_is_upgraded_and_gets_tls_and_users() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_key_is_rotated_and_clients_notice_nothing() {
+async fn rotating_the_cluster_key_fails_no_request() {
     let mut cluster = Cluster::of(3);
     let clients = IDS.map(|id| cluster.node(id).client());
     let load = Load::start_stubborn(&clients, 1, Durability::Sync);

@@ -1,4 +1,4 @@
-//! What TLS and permission checks cost the nodes. See `docs/development/benchmarks.md`.
+//! Measures the server CPU cost of TLS and permission checks. See `docs/development/benchmarks.md`.
 //!
 //! The speed of a shared machine changes from second to second. So both clusters take the same load at the same time.
 
@@ -16,7 +16,7 @@ fn cpu_us(cluster: &Cluster, credentials: &str, client: &str) -> f64 {
     report["server_cpu_us_per_op"].as_f64().unwrap()
 }
 
-/// The CPU of an operation in `secured` over that in `open`.
+/// The server CPU per operation in `secured`, divided by that in `open`.
 fn ratio(open: &Cluster, secured: &Cluster, credentials: &str, client: &str) -> f64 {
     std::thread::scope(|scope| {
         let baseline = scope.spawn(|| cpu_us(open, "", client));

@@ -1,4 +1,4 @@
-//! Each mistake has a message with the way out, and these tests take that way.
+//! Each security misconfiguration has an error message with a remedy. These tests apply the remedies.
 
 use super::{fails, init, initialized, start, succeeds, until_prints};
 use mks_tests_cluster::Cluster;
@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// The node does not start, and `mks config check` says so too. After `way_out` the node serves.
+/// Asserts that the node refuses to start, that `mks config check` fails too, and that the commands `way_out` fix the
+/// problem.
 fn assert_way_out(cluster: &mut Cluster, message: [&str; 2], way_out: &str) {
     let log = cluster.node_mut(1).start_refused();
     assert!(message.iter().all(|part| log.contains(part)), "{log}");

@@ -1,4 +1,4 @@
-//! `docs/security.md`, command by command, on three machines under load.
+//! Runs the commands of `docs/security.md` on three machines under load.
 
 use super::{IDS, all_linked, client, fails, machines, shell, start, succeeds};
 use crate::tutorial::{assert_as_shown, examples};
@@ -16,7 +16,7 @@ fn localized(cluster: &Cluster, id: u64, text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_security_page_works_as_it_stands_and_a_renewal_fails_no_request() {
+async fn the_security_page_works_as_written_and_a_renewal_fails_no_request() {
     let (mut cluster, page) = (machines("the_security_page"), examples("security.md"));
     IDS.into_iter().for_each(|id| _ = cluster.add(id, &NodeSetup::default()));
     let [(init, _), (export, _), steps @ .., (renew, _)] = &page[..] else { panic!("the page has too few commands") };

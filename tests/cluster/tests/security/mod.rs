@@ -42,7 +42,7 @@ async fn until_prints(cluster: &Cluster, commands: &str, expected: &str) {
     cluster.eventually(&what, async |cluster| shell(cluster, commands).text().contains(expected)).await;
 }
 
-/// Three machines as network namespaces, or loopback where there are none.
+/// An empty cluster with three network namespaces, or on loopback if this machine has no namespaces.
 fn machines(test: &str) -> Cluster {
     Cluster::empty_on_hosts(3).unwrap_or_else(|why| {
         skipped(&format!("{test} in network namespaces"), &why);
