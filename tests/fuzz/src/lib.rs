@@ -1,13 +1,13 @@
-//! Whatever reads bytes that others wrote, tried with bytes that nobody would write.
+//! Fuzz targets for all code that parses untrusted bytes.
 //!
-//! A [`Target`] is one such reader: a plain function that must not panic, whatever the bytes, and that checks what it
-//! can of what was read. There are two ways to run them:
+//! A [`Target`] is a plain function that must not panic on any input, and that checks invariants of the parsed result.
+//! There are two ways to run the targets:
 //!
-//! - `./dev test` tries the kept inputs and, for a second each, mutations of them ([`short_run`]).
-//! - `./dev fuzz TARGET` lets libFuzzer look for inputs that reach new code (`libfuzzer/`, a workspace of its own).
+//! - `./dev test` runs the corpus and, for a second per target, mutations of it ([`short_run`]).
+//! - `./dev fuzz TARGET` runs coverage-guided fuzzing with libFuzzer (`libfuzzer/`, a separate workspace).
 //!
-//! Kept inputs are lines of `corpus/TARGET.txt`, escaped as in a byte string of Rust. A panic prints the line that
-//! shows it: add it there together with the mending.
+//! The corpus has one input per line of `corpus/TARGET.txt`, escaped like a Rust byte string. A panic prints the line
+//! that reproduces it. Add that line to the corpus together with the fix.
 
 mod lines;
 mod mutate;
@@ -18,22 +18,21 @@ pub use lines::{escaped, unescaped};
 pub use mutate::Mutator;
 pub use run::{inputs, short_run, tell_input_on_panic, watched};
 
-/// One reader of foreign bytes.
+/// A fuzz target for one parser of untrusted bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// As `./dev fuzz` calls it.
+    /// The name that `./dev fuzz` takes.
     pub name: &'static str,
-    /// Reads, and panics where a promise is broken.
+    /// Parses an input, and panics if an invariant is violated.
     pub run: fn(&[u8]),
-    /// Good inputs, as this version writes them.
+    /// Valid inputs, as the current version encodes them.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// The kept inputs, one a line.
+    /// The saved inputs, one per line.
     pub corpus: &'static str,
 }
 
 macro_rules! targets {
     ($($(#[$only:meta])? $name:ident),* $(,)?) => {
-        /// All of them.
         pub const TARGETS: &[Target] = &[$($(#[$only])? Target {
             name: stringify!($name),
             run: targets::$name::run,
@@ -59,7 +58,7 @@ targets! {
     #[cfg(feature = "node")] component,
 }
 
-/// The target of this name.
+/// Finds a target by its name.
 #[must_use]
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)

@@ -1,12 +1,12 @@
-//! Inputs as lines of text.
+//! Encodes fuzz inputs as lines of text.
 
-/// `bytes` as one line, in the manner of Rust's byte strings.
+/// Escapes `bytes` as one line, like a Rust byte string.
 #[must_use]
 pub fn escaped(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
-/// The bytes behind a line that [`escaped`] wrote, or a person; `None` when an escape makes no sense.
+/// The inverse of [`escaped`]. Returns `None` if the line has an invalid escape.
 #[must_use]
 pub fn unescaped(line: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(line.len());
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_gives_the_bytes_back() {
+    fn all_bytes_round_trip_and_invalid_escapes_are_rejected() {
         let all: Vec<u8> = (0..=255).collect();
         let line = escaped(&all);
         assert!(line.is_ascii() && !line.contains('\n'));

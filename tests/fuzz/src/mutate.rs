@@ -1,27 +1,26 @@
-//! Small changes of inputs: the same ones for the same seed, everywhere.
+//! A deterministic mutator of fuzz inputs: the same seed gives the same mutations on every machine.
 
-/// Longest input that is made; the readers' own bounds are tested elsewhere.
+/// Limit on the size of a generated input. Other tests cover the size limits of the parsers.
 const BYTES_MAX: usize = 64 << 10;
-/// Changes of one input at most.
+/// Limit on the mutations of one input.
 const CHANGES_MAX: u64 = 5;
-/// Numbers at which readers go wrong.
+/// Boundary values that often trigger parser bugs.
 const NUMBERS: [u64; 12] =
     [0, 1, 0x7F, 0x80, 0xFF, 0xFFFF, 0x1_0000, 0x7FFF_FFFF, 0xFFFF_FFFF, i64::MAX as u64, u64::MAX - 1, u64::MAX];
 
-/// Draws inputs out of others.
+/// Generates new inputs by mutating existing ones.
 #[derive(Clone, Debug)]
 pub struct Mutator {
     state: u64,
 }
 
 impl Mutator {
-    /// Equal seeds make equal inputs.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// A number below `end`, which is not 0: splitmix64.
+    /// A pseudo-random number below `end`, from splitmix64. Returns 0 if `end` is 0.
     fn below(&mut self, end: usize) -> usize {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.state;
@@ -30,7 +29,7 @@ impl Mutator {
         ((z ^ (z >> 31)) % end.max(1) as u64) as usize
     }
 
-    /// One of the inputs, changed a little.
+    /// Picks one of the inputs, and applies a few random mutations.
     #[must_use]
     pub fn mutate(&mut self, inputs: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = inputs.get(self.below(inputs.len())).cloned().unwrap_or_default();
@@ -58,7 +57,7 @@ impl Mutator {
                 bytes[at..at + width].copy_from_slice(&form[from..from + width]);
             }
             6 => {
-                // A number in digits, for texts.
+                // Insert a decimal number, for text formats.
                 let number = NUMBERS[self.below(NUMBERS.len())].to_string();
                 bytes.splice(at..at, number.into_bytes());
             }
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_seeds_make_equal_inputs_and_others_make_others() {
+    fn the_seed_determines_the_mutations() {
         let inputs = [b"hello".to_vec(), Vec::new(), vec![7; 300]];
         let draw = |seed| {
             let mut mutator = Mutator::new(seed);
@@ -92,7 +91,7 @@ mod tests {
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));
         let changed = draw(1).iter().filter(|input| !inputs.contains(input)).count();
-        // Of an empty one little can be made.
+        // Many mutations leave the empty input unchanged.
         assert!(changed > 350, "only {changed} of 500 inputs are new");
     }
 }

@@ -1,4 +1,4 @@
-//! Running a target and saying what broke it.
+//! Runs a fuzz target, and reports the input that made it panic.
 
 use crate::{Mutator, Target, escaped, unescaped};
 use std::cell::RefCell;
@@ -11,7 +11,7 @@ thread_local! {
     static CURRENT: RefCell<Option<(&'static str, Vec<u8>)>> = const { RefCell::new(None) };
 }
 
-/// From now on a panic within [`watched`] prints the line that shows it.
+/// Installs a panic hook that prints the current input of [`run_once`] as a corpus line.
 pub fn tell_input_on_panic() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -19,36 +19,37 @@ pub fn tell_input_on_panic() {
         panic::set_hook(Box::new(move |info| {
             let current = CURRENT.with_borrow_mut(Option::take);
             if let Some((name, input)) = current {
-                eprintln!("this line of tests/fuzz/corpus/{name}.txt shows it:\n{}", escaped(&input));
+                eprintln!("to reproduce, add this line to tests/fuzz/corpus/{name}.txt:\n{}", escaped(&input));
             }
             before(info);
         }));
     });
 }
 
-/// Runs a target once.
+/// Runs a target on one input, and saves the input for the panic hook.
 pub fn watched(target: &Target, input: &[u8]) {
     CURRENT.set(Some((target.name, input.to_vec())));
     (target.run)(input);
     CURRENT.set(None);
 }
 
-/// What is known to be worth trying: what this version writes, and what was kept.
+/// The initial inputs of a target: its seeds, its corpus, and the empty input.
 ///
 /// # Panics
-/// When a line of the corpus does not read.
+/// If a line of the corpus has an invalid escape.
 #[must_use]
 pub fn inputs(target: &Target) -> Vec<Vec<u8>> {
     let read =
-        |line| unescaped(line).unwrap_or_else(|| panic!("{}.txt has a line that does not read: {line}", target.name));
+        |line| unescaped(line).unwrap_or_else(|| panic!("{}.txt has an invalid line: {line}", target.name));
     let kept = target.corpus.lines().filter(|line| !line.starts_with('#')).map(read);
     (target.seeds)().into_iter().chain(kept).chain([Vec::new()]).collect()
 }
 
-/// Tries all [`inputs`], then mutations of them: `rounds_max`, or as many as fit into `time`. Returns how many.
+/// Runs all [`inputs`], then mutations of them until `rounds_max` or `time` is reached. Returns the number of
+/// mutations.
 ///
 /// # Panics
-/// When the target does.
+/// If the target panics.
 pub fn short_run(target: &Target, rounds_max: u64, time: Duration) -> u64 {
     tell_input_on_panic();
     let inputs = inputs(target);

@@ -1,4 +1,4 @@
-//! The doors through which libFuzzer comes to the targets.
+//! The entry points that connect libFuzzer to the fuzz targets.
 
 use mks_tests_fuzz::{Target, inputs, target, tell_input_on_panic, watched};
 use std::path::PathBuf;
@@ -6,11 +6,10 @@ use std::sync::OnceLock;
 
 static TARGET: OnceLock<&'static Target> = OnceLock::new();
 
-/// Chooses the target of this process. Writes what is known to be worth trying into `$MKS_FUZZ_INPUTS`, for libFuzzer
-/// to start from.
+/// Selects the target of this process, and writes its initial inputs into `$MKS_FUZZ_INPUTS` for libFuzzer.
 ///
 /// # Panics
-/// When there is no such target, or the directory can't be written.
+/// If there is no such target, or the directory can't be written.
 pub fn open(name: &str) {
     let found = target(name).expect("the binaries are named after the targets");
     tell_input_on_panic();
@@ -22,10 +21,10 @@ pub fn open(name: &str) {
     TARGET.get_or_init(|| found);
 }
 
-/// Runs it once.
+/// Runs the selected target on one input.
 ///
 /// # Panics
-/// When the target does, or before [`open`].
+/// If the target panics, or if [`open`] was not called.
 pub fn run(input: &[u8]) {
     watched(TARGET.get().expect("libFuzzer initializes first"), input);
 }

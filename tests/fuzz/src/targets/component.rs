@@ -1,4 +1,4 @@
-//! Bytes that call themselves a component: they run within their bounds, or are refused before they run.
+//! Fuzzes the loading of WebAssembly components. A component is refused, or runs within its limits.
 
 use mks_logic::id::{Dot, Incarnation, NodeId};
 use mks_logic::port::{Columns, Resolve, Verdict};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 
 thread_local! {
-    /// The sandbox and its directory, for all inputs of this thread: with it they go.
+    /// The sandbox and its temporary directory, shared by all inputs of this thread.
     static SANDBOX: (TempDir, Arc<Sandbox>) = {
         let home = tempfile::tempdir().expect("there is a writable temporary directory");
         let directory = home.path().join("plugins");
@@ -58,7 +58,7 @@ fn conflicts() -> Columns {
     columns
 }
 
-/// Empty shells: what our own compilers make is too long to change anything of interest in it.
+/// The seeds are empty components, because mutations of a large compiled component rarely hit an interesting byte.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     vec![b"r\0asm\x0d\0\x01\0".to_vec(), b"R\0asm\x0d\0\x01\0".to_vec(), b"r\0asm\x01\0\0\0".to_vec()]

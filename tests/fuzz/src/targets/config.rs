@@ -1,5 +1,4 @@
-//! A config file, or settings as variables and flags have them: sound, or refused with a reason, and nothing in
-//! between.
+//! Fuzzes the config parser with files and `--set` flags. A config is valid, or is refused with a reason.
 
 use mks::config::{Config, ConfigError, EXAMPLE, Flag, Sources};
 
@@ -11,7 +10,7 @@ pub fn run(input: &[u8]) {
             let (field, value) = line.split_once('=').unwrap_or((line, ""));
             Flag { name: "--set".into(), field: field.trim().into(), value: value.trim().into() }
         };
-        // Each flag is read with all before it, so a few say as much as many.
+        // Each flag is parsed together with all earlier flags, so a few flags cover as much as many.
         let flags = text.lines().take(12).map(flag).collect();
         check(Config::load(&Sources { flags, ..Sources::default() }));
     } else {
@@ -26,7 +25,7 @@ fn check(outcome: Result<Config, ConfigError>) {
             assert!(config.limits.value_bytes_max > 0 && config.limits.key_bytes_max > 0);
         }
         Err(error) => {
-            assert!(!error.problems.is_empty(), "refused for nothing");
+            assert!(!error.problems.is_empty(), "refused without a reason");
             let reasons = error.problems.iter().all(|problem| !problem.reason.trim().is_empty());
             assert!(reasons && !error.to_string().is_empty(), "{error:?}");
         }
@@ -36,7 +35,7 @@ fn check(outcome: Result<Config, ConfigError>) {
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let minimum = "f[node]\nid = 1\ndata_dir = \"d\"\n";
-    // Every setting, as the example has it, a section at a time: whole, it would be too long to change much of it.
+    // Every setting of the example config, a section at a time. Mutations would change little of the whole file.
     let settings = EXAMPLE.lines().map(|line| line.strip_prefix("# ").or(line.strip_prefix('#')).unwrap_or(line));
     let settings: Vec<&str> = settings.filter(|line| line.starts_with('[') || line.contains(" = ")).collect();
     let mut seeds: Vec<Vec<u8>> = Vec::new();

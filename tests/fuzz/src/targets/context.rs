@@ -1,4 +1,5 @@
-//! Causal contexts: only the one form of each is taken, and what they say of each other fits together.
+//! Fuzzes causal contexts. Only the canonical encoding is accepted, and the union is commutative and covers both
+//! operands.
 
 use super::past;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ pub fn run(input: &[u8]) {
     assert!(both.includes(&one) && both.includes(&other), "{one:?} and {other:?} are not in {both:?}");
     let mut turned = other.clone();
     turned.unite(&one);
-    assert_eq!(both, turned, "the order matters");
+    assert_eq!(both, turned, "the union is not commutative");
     for span in one.spans().iter().chain(other.spans()) {
         for counter in [span.first, span.last] {
             let dot = Dot { node: span.node, incarnation: span.incarnation, counter };
@@ -27,7 +28,7 @@ pub fn run(input: &[u8]) {
 
 fn read(bytes: &[u8]) -> Option<Context> {
     let context = Context::from_bytes(Bytes::copy_from_slice(bytes)).ok()?;
-    assert_eq!(context.to_bytes(), bytes, "another form of {context:?} was taken");
+    assert_eq!(context.to_bytes(), bytes, "a non-canonical encoding of {context:?} was accepted");
     Some(context)
 }
 

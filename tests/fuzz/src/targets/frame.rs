@@ -1,4 +1,4 @@
-//! Frames between nodes: every message reads to what it would be written as, or is refused.
+//! Fuzzes the frames between nodes. Every message is rejected, or round-trips through its encoding.
 
 use super::{past, request_of, version};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ pub(super) fn encoded(messages: Vec<Message>) -> Vec<u8> {
     frame.encode_to_vec()
 }
 
-/// A key of the keyspace that the formed cluster of the tests has.
+/// A key in the default keyspace of the test cluster.
 pub(super) fn key(name: &'static str) -> Key {
     Key { keyspace: KeyspaceId(1), partition_key: name.into(), sort_key: Bytes::new() }
 }

@@ -1,4 +1,4 @@
-//! What stands in the path and query of an HTTP request: a path and a query, apart by a newline.
+//! Fuzzes the parsers of HTTP paths and query strings. An input is a path and a query, separated by a newline.
 
 use bytes::Bytes;
 use mks::http::params::{Params, keyspace_and_key};

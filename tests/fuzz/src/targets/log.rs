@@ -1,5 +1,5 @@
-//! The epoch log: calls between its nodes, entries, and states as a snapshot brings them. An entry that is refused
-//! changes nothing, and a state that was read can be asked anything.
+//! Fuzzes the epoch log: its RPCs, entries and snapshots. A refused entry changes nothing, and no query panics on a
+//! decoded state.
 
 use mks_logic::cluster::{Entry, Keyspace, State, Wish};
 use mks_logic::id::{NodeId, PartitionId};
@@ -66,7 +66,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut state = State::default();
     let mut life = vec![born, open(NodeId(1), 5)];
     for entry in &life {
-        state.apply(entry).expect("a cluster is born");
+        state.apply(entry).expect("the bootstrap entries apply");
     }
     life.push(state.form_entry().expect("all have joined"));
     let keyspace = seats(("lww", resolver_hash));
@@ -108,7 +108,7 @@ fn seats((resolver, resolver_hash): (&str, ResolverHash)) -> Keyspace {
     }
 }
 
-/// A keyspace gets two copies in the place of one.
+/// Entries that change the replication factor of a keyspace from 1 to 2.
 fn copies() -> Vec<Entry> {
     let one = seats(("lww", ResolverHash([1; 32])));
     let two = Keyspace { n: 2, r: 2, w: 2, ..one.clone() };
@@ -124,7 +124,7 @@ fn copies() -> Vec<Entry> {
     entries
 }
 
-/// A plugin is installed, held by all, used, quarantined, released, and removed.
+/// Entries that install, arm, use, quarantine, release and remove a plugin.
 fn plugin() -> Vec<Entry> {
     let (plugin, node) = (ResolverHash([9; 32]), NodeId(1));
     let (name, version) = ("biggest".into(), "1.0.0".into());
@@ -148,13 +148,13 @@ fn plugin() -> Vec<Entry> {
     entries
 }
 
-/// A fourth member comes, and the table changes for it.
+/// Entries that add a fourth member and move partitions to it.
 fn growth() -> Vec<Entry> {
     let mut state = FORMED.clone();
     let wish = Wish::Accept { node: NodeId(4) };
     let mut entries = vec![open(NodeId(4), 4), Entry::Change { wish, seen: None }];
     for entry in &entries {
-        state.apply(entry).expect("a member may come");
+        state.apply(entry).expect("the member is accepted");
     }
     let begin = state.begin_entry().expect("a change is due");
     state.apply(&begin).expect("the table is right");
@@ -167,10 +167,10 @@ fn growth() -> Vec<Entry> {
     entries
 }
 
-/// Enough to end any stack that is eaten by each.
+/// A nesting depth that overflows the stack of any recursive decoder.
 const SIGNED_DEEP: usize = 20_000;
 
-/// One entry that is signed, and signed, and signed.
+/// Encodes one entry inside `depth` nested `Entry::Signed` wrappers.
 fn nested(depth: usize) -> Vec<u8> {
     let signed = Entry::Signed { who: String::new(), at_ms: 0, entry: Box::new(Entry::Advance) };
     let bytes = postcard::to_stdvec(&[signed][..]).expect("an entry can be written");

@@ -1,5 +1,5 @@
-//! What members say in gossip: a story of datagrams whose seals were right. Nothing that is dropped changes anything,
-//! and what is sent is bounded.
+//! Fuzzes the gossip protocol with a script of authenticated datagrams. A dropped datagram changes no state, and the
+//! output is bounded.
 
 use super::{parts, story};
 use mks_logic::cluster::Member;
@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 
 const MEMBERS: u64 = 4;
 const ME: NodeId = NodeId(1);
-/// One datagram makes a node say no more than this: a few words to each member.
+/// Limit on the datagrams that a node sends in response to one datagram: a few for each member.
 const ANSWERS_MAX: usize = 64;
 
 static ROSTER: LazyLock<BTreeMap<NodeId, Member>> = LazyLock::new(|| form(MEMBERS).members);
@@ -28,7 +28,7 @@ fn membership(me: NodeId) -> Membership {
 pub fn run(input: &[u8]) {
     let (mut me, mut out, mut time) = (membership(ME), Datagrams::new(), 1_000_000);
     me.roster(now(time), &ROSTER, &mut out);
-    // The first byte of a part says who speaks (0 to 7), in which incarnation, and how much later.
+    // The opcode of a step selects the sender (0 to 7), its incarnation, and the time that passes.
     for (what, datagram) in parts(input) {
         time += u64::from(what >> 5) * 150_000;
         me.tick(now(time), &mut out);
@@ -39,19 +39,19 @@ pub fn run(input: &[u8]) {
         let before = format!("{me:?}");
         let taken = me.datagram(now(time), from, incarnation, datagram, &mut out);
         let trusted = from != ME && ROSTER.contains_key(&from) && incarnation == ROSTER[&from].incarnation;
-        assert!(trusted || taken.is_err(), "{from} in {incarnation} is nobody to believe");
+        assert!(trusted || taken.is_err(), "{from} in {incarnation} is not a trusted sender");
         if taken.is_err() {
             assert_eq!(before, format!("{me:?}"), "a dropped datagram changed something");
         }
-        assert!(out.len() <= ANSWERS_MAX, "{} datagrams answer one", out.len());
+        assert!(out.len() <= ANSWERS_MAX, "{} responses to one datagram", out.len());
         let strays = out.iter().find(|(to, bytes)| !ROSTER.contains_key(to) || bytes.len() > DATAGRAM_BYTES_MAX);
-        assert!(strays.is_none(), "not to be sent: {strays:?}");
+        assert!(strays.is_none(), "invalid datagrams were sent: {strays:?}");
         assert!(me.is_alive(ME) && !me.is_alive(NodeId(99)));
     }
     me.tick(now(time + 3_000_000), &mut out);
 }
 
-/// What four members really say to the first one, of whom the last one dies.
+/// The datagrams that node 1 receives in a simulated cluster of four members, in which the last member fails.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut members: Vec<Membership> = (1..=MEMBERS).map(|id| membership(NodeId(id))).collect();

@@ -1,4 +1,4 @@
-//! One reader each. `run` panics where a promise is broken, `seeds` are good inputs.
+//! One module per fuzz target. `run` panics if an invariant is violated, and `seeds` returns valid inputs.
 
 #[cfg(feature = "node")]
 pub mod component;
@@ -31,9 +31,9 @@ use mks_logic::request::Request;
 use mks_logic::time::Hlc;
 use mks_logic::version::{Version, value_digest};
 
-/// An input that is a story: parts with a byte before each that says what to do with it.
+/// Splits an input into a script of steps. Each step is an opcode byte and a payload.
 ///
-/// Written as the byte, the length in two bytes and the part; a part that is cut short ends with the input.
+/// A step is encoded as the opcode, a two-byte length and the payload. A truncated payload ends with the input.
 fn parts(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (head, rest) = input.split_at_checked(3)?;
@@ -44,7 +44,7 @@ fn parts(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
-/// The input whose [`parts`] these are.
+/// Encodes steps as an input: the inverse of [`parts`].
 fn story<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = (u8, P)>) -> Vec<u8> {
     let mut out = Vec::new();
     for (what, part) in parts {
@@ -56,7 +56,7 @@ fn story<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = (u8, P)>) -> Vec<u8> {
     out
 }
 
-/// Two actors, one of them with a gap.
+/// A causal context of two actors, one of them with a gap in its counters.
 fn past() -> Context {
     let dot = |node, counter| Dot { node: NodeId(node), incarnation: Incarnation(1), counter };
     [dot(1, 1), dot(1, 2), dot(1, 7), dot(2, 300)].into_iter().collect()
@@ -74,7 +74,7 @@ fn version(node: u64, counter: u64, value: Option<&'static [u8]>) -> Version {
     }
 }
 
-/// A request as a client's, with some of what it may choose.
+/// A client request with a quorum, a deadline and a request id.
 #[cfg(feature = "node")]
 fn request_of(operation: Operation) -> Request {
     Request { quorum: Some(2), deadline_ms: Some(800), request_id: Some(9), ..Request::new(operation) }

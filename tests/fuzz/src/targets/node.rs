@@ -1,5 +1,5 @@
-//! A whole node among peers that say anything: a story of frames from two peers, requests of clients, and time that
-//! passes. Whoever holds the cluster key may be wrong; the node goes on, and holds no more than its bounds.
+//! Fuzzes a whole node with a script of frames from two peers, client requests, and clock advances. Even an
+//! authenticated peer may send wrong messages. The node must keep running and stay within its limits.
 
 use super::frame::{encoded, key, messages};
 use super::{parts, request_of, story};
@@ -26,9 +26,9 @@ use prost::Message as _;
 use std::sync::{Arc, LazyLock};
 
 const ME: NodeId = NodeId(1);
-/// Parts of one story that are played.
+/// Limit on the steps of one script.
 const PARTS_MAX: usize = 64;
-/// Effects that one part may have in all: whatever one frame sets in motion comes to rest.
+/// Limit on the effects that one input causes, directly or indirectly. More effects indicate an endless loop.
 const EFFECTS_MAX: usize = 20_000;
 const OPERATIONS_MAX: usize = 32;
 
@@ -41,7 +41,7 @@ struct Play {
     mints: Mints,
     table: TableDigest,
     mono_us: u64,
-    /// Questions that the node asked: an answer names one of them, or nothing answers anything.
+    /// The tags of the node's requests to peers. Fuzzed responses get one of these tags, or the node would ignore them.
     asked: Vec<Tag>,
     effects: Vec<Effect>,
 }
@@ -59,7 +59,7 @@ impl Play {
             sync_message_bytes_max: 4 << 10,
             ..Limits::default()
         };
-        // The opening that the roster knows: this process is admitted.
+        // The cluster state has this boot id for the node, so the node is admitted.
         let options =
             NodeOptions { me: ME, opening: 1, limits, gossip: GossipSettings::default(), seed: 1, unsure: Vec::new() };
         let disk = Disk::default();
@@ -87,14 +87,14 @@ impl Play {
         Now { mono_us: self.mono_us, wall_ms: 1_800_000_000_000 + self.mono_us / 1_000 }
     }
 
-    /// One input, and everything that its effects lead to on this node.
+    /// Feeds one input to the node, and carries out all resulting effects.
     fn step(&mut self, input: Input) {
         self.node.step(self.now(), input, &Rules::Work, &mut self.effects);
         let mut done = 0;
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
                 done += 1;
-                assert!(done < EFFECTS_MAX, "one input has no end of effects");
+                assert!(done < EFFECTS_MAX, "one input causes endless effects");
                 if let Some(input) = self.carry_out(effect) {
                     self.node.step(self.now(), input, &Rules::Work, &mut self.effects);
                 }
@@ -133,7 +133,7 @@ impl Play {
             if let (Some(tag), false) = (answer_tag(&mut message), self.asked.is_empty()) {
                 *tag = self.asked[tag.0 as usize % self.asked.len()];
             }
-            // Whoever has other tables is refused at once, and nothing further would be tried.
+            // A request with another table digest is refused at once, and would reach no further code.
             if let Some(table) = question_table(&mut message) {
                 *table = self.table;
             }
@@ -143,7 +143,7 @@ impl Play {
 
     fn wait(&mut self, mono_us: u64) {
         let end = self.mono_us + mono_us;
-        // Ends: each wake is later than the one before, or the node is asked no more than this.
+        // Bounded, in case the wake time does not advance.
         for _ in 0..1_000 {
             let Some(wake) = self.node.next_wake().filter(|wake| *wake <= end) else { break };
             self.mono_us = self.mono_us.max(wake);
@@ -202,7 +202,7 @@ pub fn run(input: &[u8]) {
     }
     play.wait(120_000_000);
     let load = play.node.load();
-    assert_eq!(play.node.operations(), 0, "operations without end: {load:?}");
+    assert_eq!(play.node.operations(), 0, "operations never ended: {load:?}");
 }
 
 fn request(operation: Operation) -> Vec<u8> {

@@ -1,4 +1,5 @@
-//! Bytes of a record, from a disk or a peer: that record, or an error, and never more memory than they are.
+//! Fuzzes the record decoder. Bytes from a disk or a peer are rejected, or decode to a valid record that is no larger
+//! than the input.
 
 use super::{past, version};
 use bytes::Bytes;
@@ -8,7 +9,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub fn run(input: &[u8]) {
     check(input);
-    // A checksum stops nearly all of them; so the same with one that is right. The first byte says where values begin.
+    // The checksum rejects almost all inputs, so try again with a correct checksum. The first byte is the offset of the
+    // values.
     let Some((&split, body)) = input.split_first() else { return };
     let (meta, values) = body.split_at(usize::from(split).min(body.len()).min(127));
     for format in [FORMAT, FORMAT_WITH_PAST] {
@@ -22,12 +24,12 @@ pub fn run(input: &[u8]) {
 
 fn check(bytes: &[u8]) {
     let Ok(record) = Record::decode(&Bytes::copy_from_slice(bytes)) else { return };
-    assert!(record.versions().iter().all(|version| version.is_intact()), "a damaged value was taken");
+    assert!(record.versions().iter().all(|version| version.is_intact()), "a corrupt value was accepted");
     let past = record.past();
-    assert!(record.versions().iter().all(|version| !past.covers(version.dot)), "a version that it says is superseded");
+    assert!(record.versions().iter().all(|version| !past.covers(version.dot)), "a superseded version was kept");
     assert!(record.versions().is_sorted_by(|a, b| a.dot < b.dot), "versions are ordered by their dots");
     let written = record.encode();
-    assert!(written.len() <= bytes.len() || bytes.is_empty(), "written again it is longer");
+    assert!(written.len() <= bytes.len() || bytes.is_empty(), "the encoding grew");
     assert_eq!(Record::decode(&written).as_ref(), Ok(&record));
     assert_eq!(Outline::of(&record).digest, record.digest());
 }
@@ -40,7 +42,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let causal = Record::of(version(3, 9, Some(b"of a writer who saw others"))).with_past(&past());
     let records = [Record::of(version(1, 1, Some(b"value"))), Record::of(version(1, 1, None)), causal, siblings];
     let whole = records.iter().map(|record| record.encode().to_vec());
-    // The same in the second form.
+    // The same records as `run` splits them: the metadata length, the metadata and the values, without a checksum.
     let bare = records.iter().map(|record| {
         let bytes = record.encode();
         let meta = usize::from(bytes[1]);

@@ -1,5 +1,5 @@
-//! Requests of clients: what passes the checks is within the limits, and a request or reply that is handed on arrives
-//! as it was.
+//! Fuzzes client requests. A request that passes validation is within the limits, and forwarded requests and replies
+//! round-trip.
 
 use super::{past, request_of, version};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use std::time::Duration;
 
 static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32].into()));
 static FORMED: LazyLock<State> = LazyLock::new(|| form(3));
-/// Small ones, so that inputs reach them.
+/// Small limits, so that fuzzed inputs reach them.
 static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits {
     key_bytes_max: 64,
     value_bytes_max: 128,

@@ -1,4 +1,5 @@
-//! The seal around gossip: what opens is exactly what a holder of the key sealed, and once.
+//! Fuzzes the authentication of gossip datagrams. A datagram is accepted only unchanged, only with the cluster key, and
+//! only once.
 
 use mks::gossip::DropReason;
 use mks::gossip::seal::{Opener, SEALED_BYTES_MAX, Sealer};
@@ -6,7 +7,7 @@ use mks_logic::id::{Incarnation, NodeId};
 
 const KEY: [u8; 32] = [7; 32];
 const CLUSTER: u128 = 0xC0FFEE << 64;
-/// Where the sender, its incarnation and the name of its process stand.
+/// The offsets of the sender's id, incarnation and boot id in a datagram.
 const SENDER: std::ops::Range<usize> = 9..17;
 const INCARNATION: std::ops::Range<usize> = 17..25;
 const OPENING: std::ops::Range<usize> = 25..41;
@@ -30,14 +31,14 @@ pub fn run(input: &[u8]) {
     if let Ok(opened) = opener().open(&mut datagram) {
         let opening = input[OPENING].try_into().expect("16 bytes");
         let twin = Sealer::new(&KEY, NodeId(number(&input[SENDER])), CLUSTER, opening);
-        // The seeds are the first that their sealers made.
+        // Each seed is the first datagram of its sender, so a new sender reproduces it.
         let again = sealed(&twin, number(&input[INCARNATION]), opened.data);
-        assert_eq!(again.as_deref(), Some(input), "nobody who has the key sealed it");
+        assert_eq!(again.as_deref(), Some(input), "a forged datagram was accepted");
     }
     as_payload(input);
 }
 
-/// The input as what is said, with one bit of the sealed form flipped on the way.
+/// Sends the input as a payload, and checks that a flipped bit and a replay are both rejected.
 fn as_payload(input: &[u8]) {
     let Some((&[high, low, bit], payload)) = input.split_first_chunk() else { return };
     let Some(good) = sealed(&Sealer::new(&KEY, NodeId(1), CLUSTER, [9; 16]), 5, payload) else { return };

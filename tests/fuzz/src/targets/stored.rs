@@ -1,4 +1,4 @@
-//! What else lies on a disk: hints, keys and the sums over the records. It reads, or is known as damaged.
+//! Fuzzes the decoders of stored hints, engine keys and digests. Each input decodes, or is detected as corrupt.
 
 use super::{past, version};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use mks_tests_sim::disk::Disk;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// How sums lie in their table: the mark, where pages begin, where the log begins.
+/// Keys in the digest table: the format marker, one page, and one log entry.
 const MARK: &[u8] = &[0];
 const PAGE: [u8; 4] = [1, 0, 3, 3];
 const LOG: [u8; 9] = [2, 0, 0, 0, 0, 0, 0, 0, 9];
@@ -46,7 +46,7 @@ fn hint(body: &[u8]) {
         }
     };
     check(body);
-    // Again with a right hash behind the two parts of the key, where one can stand.
+    // Try again with a correct hash after the partition key and the sort key, if the input is long enough.
     let part = |at: usize| {
         let size = body.get(at..at + 4)?;
         Some(at + 4 + u32::from_be_bytes(size.try_into().ok()?) as usize)
@@ -59,7 +59,7 @@ fn hint(body: &[u8]) {
 
 fn engine_key(body: &[u8]) {
     if let Some(key) = Key::from_engine_key(body) {
-        // The place is made anew: the first four bytes.
+        // The first four bytes are the key's position on the ring, which encoding recomputes.
         assert_eq!(key.engine_key(8)[4..], body[4..]);
     }
 }
@@ -72,10 +72,10 @@ fn sealed(body: &[u8]) -> Vec<u8> {
     [body, &xxh3_64(body).to_le_bytes()].concat()
 }
 
-/// Opens sums of which one piece is `body`, with a right checksum, and goes on with them.
+/// Opens a digest table that has `body` with a correct checksum under `key`, commits a change, and reopens the table.
 fn sums(key: &[u8], body: &[u8]) {
     let store = Disk::default();
-    store.apply(vec![put(MARK, vec![1]), put(key, sealed(body))], Durability::Os).expect("there is room");
+    store.apply(vec![put(MARK, vec![1]), put(key, sealed(body))], Durability::Os).expect("the disk has free space");
     let mut table = DigestTable::open(&store, [(KeyspaceId(1), 3)]).expect("the store reads");
     let range = Range {
         partition: PartitionId(3),
@@ -87,13 +87,13 @@ fn sums(key: &[u8], body: &[u8]) {
     };
     let delta = Delta { partition: PartitionId(3), keyspace: KeyspaceId(3), bucket: 9, epoch: Epoch(5), sum: 11 };
     let batch = table.stage(vec![delta]);
-    store.apply(batch, Durability::Os).expect("there is room");
+    store.apply(batch, Durability::Os).expect("the disk has free space");
     table.settle(true);
     let again = DigestTable::open(&store, [(KeyspaceId(1), 3)]).expect("the store reads");
-    assert!(table.sums(range) == again.sums(range), "what was written reads otherwise");
+    assert!(table.sums(range) == again.sums(range), "the digests differ after reopening");
 }
 
-/// The values that real tables write, without their checksums: over this many commits for each epoch.
+/// Seeds from the values that a real digest table writes, without their checksums. Each epoch has `commits` commits.
 fn written(commits: u64) -> Vec<Vec<u8>> {
     let store = Disk::default();
     let mut table = DigestTable::open(&store, [(KeyspaceId(1), 3)]).expect("the store reads");
@@ -103,7 +103,7 @@ fn written(commits: u64) -> Vec<Vec<u8>> {
         let delta =
             Delta { partition: PartitionId(3), keyspace: KeyspaceId(3), bucket, epoch, sum: u128::from(number) << 70 };
         let batch = table.stage(vec![delta]);
-        store.apply(batch, Durability::Os).expect("there is room");
+        store.apply(batch, Durability::Os).expect("the disk has free space");
         table.settle(true);
     }
     for (kind, start) in [(2, &PAGE[..1]), (3, &LOG[..1])] {
@@ -114,7 +114,7 @@ fn written(commits: u64) -> Vec<Vec<u8>> {
             kept += 1;
             if kept < 3 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        scanned.expect("memory reads");
+        scanned.expect("the scan succeeds");
     }
     seeds
 }

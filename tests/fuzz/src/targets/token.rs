@@ -1,4 +1,5 @@
-//! Context tokens and the header `Authorization`: what opens was made here, and a changed token never opens.
+//! Fuzzes context tokens and the `Authorization` header. Only a token signed with the cluster key is accepted, and only
+//! unchanged.
 
 use super::past;
 use bytes::Bytes;
@@ -34,17 +35,17 @@ pub fn run(input: &[u8]) {
     let open = |key: &Key, token: &[u8]| TOKENS.open(CLUSTER, key, &Bytes::copy_from_slice(token)).ok();
     let sealed = |context: &Context| TOKENS.seal(CLUSTER, &key("k"), context);
     if let Some(context) = open(&key("k"), input) {
-        assert_eq!(sealed(&context), input, "nobody who has the key sealed it");
+        assert_eq!(sealed(&context), input, "a forged token was accepted");
     }
     if let Ok(token) = from_text(input) {
         assert_eq!(from_text(to_text(&token).as_bytes()), Ok(token));
     }
-    // The input as a context, with one bit of its token flipped on the way.
+    // Sign the input as a context, and flip one bit of the token.
     let Some((&[high, low, bit], bytes)) = input.split_first_chunk() else { return };
     let Ok(context) = Context::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
     let token = sealed(&context);
     assert_eq!(open(&key("k"), &token), Some(context));
-    assert_eq!(open(&key("another"), &token), None, "it is for another key");
+    assert_eq!(open(&key("another"), &token), None, "the token is for another key");
     let mut bad = token.to_vec();
     let at = usize::from(u16::from_be_bytes([high, low])) % bad.len();
     bad[at] ^= 1 << (bit % 8);
