@@ -39,8 +39,7 @@ pub fn watched(target: &Target, input: &[u8]) {
 /// If a line of the corpus has an invalid escape.
 #[must_use]
 pub fn inputs(target: &Target) -> Vec<Vec<u8>> {
-    let read =
-        |line| unescaped(line).unwrap_or_else(|| panic!("{}.txt has an invalid line: {line}", target.name));
+    let read = |line| unescaped(line).unwrap_or_else(|| panic!("{}.txt has an invalid line: {line}", target.name));
     let kept = target.corpus.lines().filter(|line| !line.starts_with('#')).map(read);
     (target.seeds)().into_iter().chain(kept).chain([Vec::new()]).collect()
 }

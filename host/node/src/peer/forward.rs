@@ -7,7 +7,7 @@ use mks_logic::answer::{Answer, Reply};
 use mks_logic::context::Context;
 use mks_logic::error::OpError;
 use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
-use mks_logic::operation::{Item, Operation};
+use mks_logic::operation::Operation;
 use mks_logic::page::{Listed, Listing, Show, Span};
 use mks_logic::port::{Durability, ResolverHash, TypeError};
 use mks_logic::request::Request;
@@ -19,10 +19,10 @@ use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
 use mks_proto::v1::forwarded_request::Operation as WireOperation;
 use mks_proto::v1::{
-    ForwardedApplied, ForwardedBatch, ForwardedError, ForwardedForming, ForwardedFound, ForwardedItem, ForwardedList,
-    ForwardedListed, ForwardedNodes, ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReplies, ForwardedReply,
-    ForwardedRequest, ForwardedShown, ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedVersion,
-    ForwardedViewed, ForwardedWritten, PeerDurability, PeerKey, Span as WireSpan,
+    ForwardedApplied, ForwardedError, ForwardedForming, ForwardedFound, ForwardedList, ForwardedListed, ForwardedNodes,
+    ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest, ForwardedShown, ForwardedTally,
+    ForwardedTooLarge, ForwardedTyped, ForwardedVersion, ForwardedViewed, ForwardedWritten, PeerDurability, PeerKey,
+    Span as WireSpan,
 };
 use prost::Message;
 
@@ -38,14 +38,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Put { key, value } => WireOperation::Put(ForwardedPut { key: wire_key(key), value: value.clone() }),
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
-        Operation::Batch { items } => {
-            let item = |item: &Item| ForwardedItem {
-                key: wire_key(&item.key),
-                value: item.value.clone(),
-                context: item.context.as_ref().map(Context::to_bytes),
-            };
-            WireOperation::Batch(ForwardedBatch { items: items.iter().map(item).collect() })
-        }
+        // A batch is split into its items before they are forwarded. The receiver rejects a request without operation.
+        Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, question } => WireOperation::View(typed(key, question)),
         Operation::List(listing) => WireOperation::List(ForwardedList {
@@ -94,13 +88,6 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Put(put) => Operation::Put { key: key(put.key)?, value: put.value },
             WireOperation::Get(wire) => Operation::Get { key: key(Some(wire))? },
             WireOperation::Delete(wire) => Operation::Delete { key: key(Some(wire))? },
-            WireOperation::Batch(batch) => {
-                let item = |item: ForwardedItem| {
-                    let (key, context) = (key(item.key)?, context(item.context)?);
-                    Ok(Item { key, value: item.value, context, expires_ms: None })
-                };
-                Operation::Batch { items: batch.items.into_iter().map(item).collect::<Result<_, _>>()? }
-            }
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, question: wire.text },
             WireOperation::List(wire) => Operation::List(Listing {
@@ -154,7 +141,7 @@ pub fn encode_reply(reply: &Reply) -> Bytes {
 /// # Errors
 /// When the bytes are no reply.
 pub fn decode_reply(bytes: Bytes) -> Result<Reply, Malformed> {
-    reply(ForwardedReply::decode(bytes).map_err(undecodable)?, true)
+    reply(ForwardedReply::decode(bytes).map_err(undecodable)?)
 }
 
 fn wire_reply(reply: &Reply) -> ForwardedReply {
@@ -187,15 +174,14 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             more: polled.more,
             replayed_bytes: polled.replayed_bytes,
         }),
-        Ok(Answer::Batch { replies }) => {
-            WireReply::Batch(ForwardedReplies { replies: replies.iter().map(wire_reply).collect() })
-        }
+        // A batch is never forwarded, so no owner has such a reply.
+        Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
         Err(error) => WireReply::Error(ForwardedError { error: Some(wire_error(error)) }),
     };
     ForwardedReply { reply: Some(reply) }
 }
 
-fn reply(wire: ForwardedReply, batch_allowed: bool) -> Result<Reply, Malformed> {
+fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
     match wire.reply.ok_or_else(|| malformed("no reply, or one that is newer than this node"))? {
         WireReply::Written(wire) => {
             let (written, acks, hints) = (Hlc(wire.written), small(wire.acks)?, small(wire.hints)?);
@@ -218,11 +204,6 @@ fn reply(wire: ForwardedReply, batch_allowed: bool) -> Result<Reply, Malformed> 
             let changes = changes.into_iter().map(shown).collect::<Result<_, _>>()?;
             Ok(Ok(Polled { changes, cursor: cursor(&next)?, reset, more, replayed_bytes }.into()))
         }
-        WireReply::Batch(wire) if batch_allowed => {
-            let replies = wire.replies.into_iter().map(|wire| reply(wire, false)).collect::<Result<_, _>>()?;
-            Ok(Ok(Answer::Batch { replies }))
-        }
-        WireReply::Batch(_) => Err(malformed("a batch within a batch")),
         WireReply::Error(wire) => {
             Ok(Err(error(wire.error.ok_or_else(|| malformed("no error, or one that is newer than this node"))?)?))
         }

@@ -53,7 +53,10 @@ pub fn run(input: &[u8]) {
             if kind % 9 != 5 {
                 assert_within_limits(&request);
             }
-            assert_eq!(decode_request(encode_request(&request)), Ok(request));
+            // A batch is never forwarded as a whole.
+            if !matches!(request.operation, Operation::Batch { .. }) {
+                assert_eq!(decode_request(encode_request(&request)), Ok(request));
+            }
         }
     }
 }
@@ -110,12 +113,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let replies = [
         Ok(Answer::Written { written: Hlc(7), acks: 2, context: None, hints: 0 }),
         Ok(Answer::Found { versions: vec![version(1, 2, Some(b"value"))], context: Some(past()), latest: Hlc(4) }),
-        Ok(Answer::Batch {
-            replies: vec![
-                Err(OpError::NoOwner),
-                Ok(Answer::Written { written: Hlc(7), acks: 2, context: None, hints: 0 }),
-            ],
-        }),
+        Err(OpError::NoOwner),
         Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
         Err(OpError::TooLarge { what: "the value", bytes: 9, max: 8 }),
     ];

@@ -11,12 +11,6 @@ fn some_context() -> Context {
 }
 
 fn requests() -> Vec<Request> {
-    let item = |value: Option<&'static str>| Item {
-        key: some_key(),
-        value: value.map(Bytes::from),
-        context: value.map(|_| some_context()),
-        expires_ms: None,
-    };
     let operations = [
         Operation::Put { key: some_key(), value: "value".into() },
         Operation::Put { key: some_key(), value: Bytes::new() },
@@ -36,7 +30,6 @@ fn requests() -> Vec<Request> {
             cursor: Cursor::new(true),
             waits: true,
         })),
-        Operation::Batch { items: vec![item(Some("v")), item(Some("")), item(None)] },
     ];
     let chosen = |durability, number: u8| Request {
         quorum: Some(number),
@@ -99,7 +92,6 @@ fn replies() -> Vec<Reply> {
             versions: vec![version(Some("v")), version(Some("")), version(None)],
             context: Some(some_context()),
         }),
-        Ok(Answer::Batch { replies: Vec::new() }),
         Err(OpError::Forming { joined: 1, expected: 3 }),
         Err(OpError::NotAdmitted),
         Err(OpError::UnknownKeyspace(KeyspaceId(8))),
@@ -117,13 +109,7 @@ fn replies() -> Vec<Reply> {
         Err(OpError::NotNamed { refused: "its disk is full".into() }),
     ];
     replies.extend(MEASURED.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
-    let batch = Ok(Answer::Batch { replies: replies.iter().filter(|r| !is_batch(r)).cloned().collect() });
-    replies.push(batch);
     replies
-}
-
-fn is_batch(reply: &Reply) -> bool {
-    matches!(reply, Ok(Answer::Batch { .. }))
 }
 
 #[test]
@@ -178,12 +164,5 @@ fn what_makes_no_sense_is_refused() {
     assert!(request(ForwardedRequest { request_id: "short".into(), ..delete() }).is_err());
     let put = WireOperation::Put(ForwardedPut { key: None, value: Bytes::new() });
     assert!(request(ForwardedRequest { operation: Some(put), ..delete() }).is_err());
-
-    let nested = ForwardedReply {
-        reply: Some(WireReply::Batch(ForwardedReplies {
-            replies: vec![wire_reply(&Ok(Answer::Batch { replies: Vec::new() }))],
-        })),
-    };
-    assert!(decode_reply(nested.encode_to_vec().into()).is_err());
     assert!(decode_reply(Bytes::new()).is_err());
 }
