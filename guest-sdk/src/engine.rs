@@ -136,22 +136,11 @@ impl fmt::Debug for Opening {
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Change<'a> {
     /// Sets a key to a value.
-    Put {
-        table: u8,
-        key: &'a [u8],
-        value: &'a [u8],
-    },
+    Put { table: u8, key: &'a [u8], value: &'a [u8] },
     /// Deletes a key, if it exists.
-    Delete {
-        table: u8,
-        key: &'a [u8],
-    },
+    Delete { table: u8, key: &'a [u8] },
     /// Deletes every key in `start..end`.
-    DeleteRange {
-        table: u8,
-        start: &'a [u8],
-        end: &'a [u8],
-    },
+    DeleteRange { table: u8, start: &'a [u8], end: &'a [u8] },
 }
 
 /// A list of changes that an engine must apply atomically and in order.

@@ -96,7 +96,8 @@ pub(super) fn status_json(status: &ScrubStatus) -> Value {
 
 /// Formats the scrub status as one summary line, plus one line for each fault.
 pub(super) fn status_text(status: &ScrubStatus) -> String {
-    let ScrubStatus { passes, partitions_done, partitions, damaged, altered, unreadable, mended: repaired, .. } = status;
+    let ScrubStatus { passes, partitions_done, partitions, damaged, altered, unreadable, mended: repaired, .. } =
+        status;
     let checked = units::bytes(status.bytes);
     let found = match damaged + altered + unreadable {
         0 => "no damage found".to_owned(),

@@ -1,181 +1,30 @@
 //! How the surfaces (gRPC, HTTP) talk to the one pump that runs the node's logic.
 
+use crate::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::epoch_log::EpochLog;
-use crate::fault::Fault;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
-use crate::net::{Held, Intake, Unread};
+use crate::net::Intake;
 use crate::pace::Scans;
 use crate::plugins::Plugins;
 use crate::security::Security;
 use crate::token::{Seals, Tokens};
 use crate::trace::{Parent, Tracer};
+use crate::view::PumpView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use mks_logic::answer::Reply;
 use mks_logic::cluster::{Copies, State};
 use mks_logic::error::OpError;
-use mks_logic::id::{Incarnation, Key, NodeId, PartitionId};
-use mks_logic::job::HintCount;
+use mks_logic::id::{NodeId, PartitionId};
 use mks_logic::limits::Limits;
-use mks_logic::moves::Moving;
-use mks_logic::node::{DiskFault, ScrubFigures, Sealing, SyncFigures};
+use mks_logic::node::{ScrubFigures, SyncFigures};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::request::Request;
 use mks_proto::v1::NodeReport;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
-
-/// Where a reply goes.
-#[derive(Debug)]
-pub enum Waiter {
-    /// One caller waits for one reply.
-    One(oneshot::Sender<Reply>),
-    /// A session collects replies out of order under the client's own numbers.
-    Session {
-        /// The client's number of the operation.
-        id: u64,
-        /// What its reply's contexts are sealed with.
-        seals: Seals,
-        /// What its connection has not read.
-        unread: Arc<Unread>,
-        /// The session's outbox; its bound is the session's window.
-        replies: mpsc::UnboundedSender<SessionReply>,
-    },
-}
-
-/// A reply that lies in a session until the client reads it.
-#[derive(Debug)]
-pub struct SessionReply {
-    /// See [`Waiter::Session`].
-    pub id: u64,
-    /// See [`Waiter::Session`].
-    pub seals: Seals,
-    /// With the room that it takes; a fault where there was none.
-    pub reply: Result<(Reply, Held), Fault>,
-}
-
-impl Waiter {
-    /// Delivers the reply; a waiter that went away is no error.
-    pub fn answer(self, reply: Reply) {
-        match self {
-            Self::One(sender) => drop(sender.send(reply)),
-            Self::Session { id, seals, unread, replies } => {
-                let reply = unread.hold(&reply).map(|held| (reply, held));
-                drop(replies.send(SessionReply { id, seals, reply }));
-            }
-        }
-    }
-}
-
-/// A request on its way to the pump.
-#[derive(Debug)]
-pub struct Call {
-    /// What the client asks.
-    pub request: Request,
-    /// Who waits.
-    pub waiter: Waiter,
-    /// The span of the request, if it is traced.
-    pub trace: Option<Parent>,
-}
-
-/// An operator who wants everything equal now, on the way to the pump.
-#[derive(Debug)]
-pub struct RepairCall {
-    /// Left out: all partitions that the node owns.
-    pub partition: Option<PartitionId>,
-    /// Told when it has begun: the figures of before, with what there is to do as `demanded`.
-    pub started: oneshot::Sender<SyncFigures>,
-}
-
-/// An operator who wants to know now whether this node's disk holds what was written, on the way to the pump.
-#[derive(Debug)]
-pub struct ScrubCall {
-    /// Left out: all partitions that the node owns.
-    pub partition: Option<PartitionId>,
-    /// Told when it has begun: the figures of before, with the partitions there are to look at as `demanded`.
-    pub started: oneshot::Sender<ScrubFigures>,
-}
-
-/// What operators ask of the pump.
-#[derive(Debug)]
-pub enum OperatorCall {
-    /// Compare with the other owners.
-    Repair(RepairCall),
-    /// Look at the disk.
-    Scrub(ScrubCall),
-}
-
-/// What a node knows of another one, for status pages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerView {
-    /// Who.
-    pub node: NodeId,
-    /// What gossip says.
-    pub alive: bool,
-    /// Whether the peer stream is up.
-    pub linked: bool,
-    /// The highest level that its release supports, once it has said so.
-    pub level: Option<u32>,
-    /// Its wall clock minus ours when its last frame arrived, milliseconds.
-    pub clock_offset_ms: i64,
-    /// Writes that this node keeps for it.
-    pub owed: HintCount,
-    /// Partitions of both that need a comparison, because writes are missing that no hint stands for.
-    pub needs_sync: u32,
-}
-
-/// What the pump publishes about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PumpView {
-    /// Ours; zero while the epoch log has not granted it.
-    pub incarnation: Incarnation,
-    /// Another member's clock was heard, if there is another one.
-    pub hears_clocks: bool,
-    /// How far this node's clock is ahead of most others (negative: behind), milliseconds; `None`: not too far. While
-    /// it is too far, the node coordinates no writes.
-    pub clock_off_ms: Option<i64>,
-    /// How far timestamps run ahead of this node's clock, milliseconds: since clocks were set back.
-    pub ahead_ms: u64,
-    /// All other members.
-    pub peers: Vec<PeerView>,
-    /// Operations that this node coordinates now.
-    pub operations: u64,
-    /// Comparisons with other owners.
-    pub sync: SyncFigures,
-    /// Keys on which owners do not agree, whatever they compare.
-    pub disputed: Vec<Key>,
-    /// Looks at this node's own disk.
-    pub scrub: ScrubView,
-    /// Partitions on their way in or out of this node.
-    pub moves: Vec<Moving>,
-    /// How far it is with seals.
-    pub sealing: Option<Sealing>,
-    /// The change of the table that is under way.
-    pub change: Option<ChangeView>,
-}
-
-/// Since when this node knows of a change, and how far that was then: from that follows when it ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChangeView {
-    /// See [`mks_logic::cluster::Change::id`].
-    pub id: u64,
-    /// When this node heard of it.
-    pub since: Instant,
-    /// Partitions that were not cut over then.
-    pub left_then: u32,
-}
-
-/// What a node found out about its own disk.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScrubView {
-    /// In figures.
-    pub figures: ScrubFigures,
-    /// The latest lies of the disk, the oldest first.
-    pub faults: Vec<DiskFault>,
-}
 
 /// Asks other nodes for their part of a diagnosis.
 pub trait Reports: Send + Sync {

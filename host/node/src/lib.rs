@@ -23,6 +23,8 @@ pub mod security;
 pub mod net;
 pub mod pace;
 pub mod lifecycle;
+pub mod call;
+pub mod view;
 pub mod handle;
 mod stream;
 pub mod scan;

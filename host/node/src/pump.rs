@@ -1,15 +1,16 @@
 //! The one loop that runs the node's logic: everything that can happen comes in here, in batches, and every effect goes
 //! out from here. Nothing in this loop waits for a disk, a socket or a lock.
 
+use crate::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::disk::{Disk, SharedDigests};
 use crate::event::Event;
 use crate::gossip::{AddressBook, GossipReceiver, GossipSender};
-use crate::handle::{Call, ChangeView, OperatorCall, PeerView, PumpView, RepairCall, ScrubCall, ScrubView, Waiter};
 use crate::metrics::Metrics;
 use crate::peer::{Link, LinkParts};
 use crate::plugins::Shadows;
 use crate::status;
 use crate::trace::{Parent, Steps, Tracer};
+use crate::view::{ChangeView, PeerView, PumpView, ScrubView};
 use arc_swap::ArcSwap;
 use mks_logic::answer::Reply;
 use mks_logic::cluster::{Entry, State};

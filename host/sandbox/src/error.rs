@@ -122,10 +122,7 @@ pub enum SandboxError {
     },
     /// The adapter rejected its config for a reason that has no variant of its own.
     #[error("the storage adapter {adapter} refused: {reason}")]
-    Refused {
-        adapter: String,
-        reason: String,
-    },
+    Refused { adapter: String, reason: String },
     /// The adapter requests values, but does not export the interface that receives them.
     #[error(
         "the storage adapter {adapter} asks for {sees} of all operations, but does not export {expected}. Build it as \
@@ -140,8 +137,5 @@ pub enum SandboxError {
     },
     /// The adapter's plan is not valid.
     #[error("the plan of the storage adapter {adapter} is not valid: {reason}")]
-    BadPlan {
-        adapter: String,
-        reason: String,
-    },
+    BadPlan { adapter: String, reason: String },
 }

@@ -18,10 +18,7 @@ pub enum OpenError {
     /// The data belongs to a plugin engine, and the configuration does not name that plugin.
     #[error("{} has data of the storage engine {engine}, a component that is not part of this binary. Name its file in \
         storage.adapter, or in storage.previous_adapters to copy the data to another engine", directory.display())]
-    NoComponent {
-        directory: PathBuf,
-        engine: Engine,
-    },
+    NoComponent { directory: PathBuf, engine: Engine },
     /// The directory is already open, in another process or in this one.
     #[error("{} is in use by {}; stop that process, or give this node another directory", directory.display(),
         process.map_or("another process".into(), |id| format!("process {id}")))]
@@ -93,30 +90,20 @@ pub enum OpenError {
     /// Files are missing, truncated or corrupt.
     #[error("{} is damaged: {why}. Replace this node with a new one: it gets the data from the other owners",
         directory.display())]
-    Corrupt {
-        directory: PathBuf,
-        why: String,
-    },
+    Corrupt { directory: PathBuf, why: String },
     /// The directory contains no shadow store.
     #[error("{} has no shadow engine. Name one in storage.shadow, start the node, and stop it when `mks status` says \
         that the shadow follows",
         directory.display())]
-    NoShadow {
-        directory: PathBuf,
-    },
+    NoShadow { directory: PathBuf },
     /// The shadow store lacks batches of the primary store, so a comparison would be meaningless.
     #[error("the shadow engine in {} lacks some of the store's data: it was not filled yet, had stopped, or the node \
         was killed. Start the node with storage.shadow, and stop it when `mks status` says that the shadow follows",
         directory.display())]
-    ShadowNotEven {
-        directory: PathBuf,
-    },
+    ShadowNotEven { directory: PathBuf },
     /// An I/O operation failed.
     #[error("{} can't be opened: {why}", directory.display())]
-    Io {
-        directory: PathBuf,
-        why: String,
-    },
+    Io { directory: PathBuf, why: String },
 }
 
 /// The error for an engine that is not built in or not configured. Its message explains how to get the engine.

@@ -182,9 +182,5 @@ async fn a_request_id_reused_with_another_value_writes_nothing() {
     client.put(request("first")).await.unwrap();
     let again: Result<_, Error> = client.put(request("second")).await;
     assert!(again.as_ref().map_or_else(|failure| failure.code() == Some(Code::InvalidArgument), |_| true), "{again:?}");
-    assert_eq!(
-        client.get_text("once").await.unwrap().as_deref(),
-        Some("first"),
-        "the first value stays"
-    );
+    assert_eq!(client.get_text("once").await.unwrap().as_deref(), Some("first"), "the first value stays");
 }

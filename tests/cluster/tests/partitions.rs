@@ -57,8 +57,7 @@ async fn assert_whole(cluster: &mut Cluster, history: &History) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolating_a_node_under_load_loses_and_resurrects_no_value() {
-    let Some(mut cluster) = three_hosts("isolating_a_node_under_load_loses_and_resurrects_no_value")
-    else {
+    let Some(mut cluster) = three_hosts("isolating_a_node_under_load_loses_and_resurrects_no_value") else {
         return;
     };
     let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
@@ -112,9 +111,7 @@ async fn isolating_a_node_under_load_loses_and_resurrects_no_sibling() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changing_asymmetric_partitions_lose_and_resurrect_no_value() {
-    let Some(mut cluster) =
-        three_hosts("changing_asymmetric_partitions_lose_and_resurrect_no_value")
-    else {
+    let Some(mut cluster) = three_hosts("changing_asymmetric_partitions_lose_and_resurrect_no_value") else {
         return;
     };
     let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
@@ -136,8 +133,7 @@ async fn changing_asymmetric_partitions_lose_and_resurrect_no_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_all_links_cut_requests_meet_their_deadline_and_later_succeed() {
-    let Some(mut cluster) = three_hosts("with_all_links_cut_requests_meet_their_deadline_and_later_succeed")
-    else {
+    let Some(mut cluster) = three_hosts("with_all_links_cut_requests_meet_their_deadline_and_later_succeed") else {
         return;
     };
     let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);

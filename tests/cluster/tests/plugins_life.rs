@@ -318,7 +318,9 @@ async fn a_lost_or_corrupt_plugin_directory_is_restored_from_other_nodes() {
 async fn a_plugin_lost_on_all_nodes_suspends_resolving_until_it_is_reinstalled() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_plugin_lost_on_all_nodes_suspends_resolving_until_it_is_reinstalled", &reason),
+        Err(reason) => {
+            return skipped("a_plugin_lost_on_all_nodes_suspends_resolving_until_it_is_reinstalled", &reason);
+        }
     };
     let mut cluster = Cluster::of(3);
     done(&install(&cluster, 1, &built.biggest));

@@ -151,9 +151,7 @@ async fn the_periodic_scrub_finds_lost_and_altered_records() {
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
     cluster
-        .eventually("both records are repaired", async |cluster| {
-            held(&cluster.node(3).client()).await == KEYS
-        })
+        .eventually("both records are repaired", async |cluster| held(&cluster.node(3).client()).await == KEYS)
         .await;
     cluster.eventually("two faults are shown", async |cluster| status(cluster.node(3))["scrub"]["altered"] == 2).await;
 }

@@ -64,7 +64,9 @@ fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
 async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated() {
     let built = match built() {
         Ok(built) => built,
-        Err(reason) => return skipped("a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated", &reason),
+        Err(reason) => {
+            return skipped("a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated", &reason);
+        }
     };
     let cluster = cluster_with(&[&built.biggest, &built.smallest]).await;
     let smallest = "biggest@0.2.0";

@@ -110,3 +110,11 @@ pub struct HintCount {
     /// Hints among them that counted towards the quorum of a write.
     pub counted: u64,
 }
+
+impl HintCount {
+    /// How old the oldest is at most, by the clock of this node, milliseconds.
+    #[must_use]
+    pub fn age_ms(&self, wall_ms: u64) -> u64 {
+        if self.oldest == Hlc::ZERO { 0 } else { wall_ms.saturating_sub(self.oldest.ms()) }
+    }
+}

@@ -131,7 +131,7 @@ impl Node {
         let (request, key, operation) = (request.clone(), key.clone(), operation.clone());
         match retry {
             Some(id) => self.start_recall(step, client, request, (key, operation), id),
-            None => self.start_guest(step, client, request, key, PluginCall::Apply(operation, None)),
+            None => self.read_for_apply(step, client, request, (key, operation), None),
         }
     }
 

@@ -10,15 +10,15 @@
 //! fails: clients of such keyspaces know no siblings, so a deletion among them could not be shown.
 
 use super::recall::Recalled;
-use super::write::Update;
+use super::write::{Basis, Update};
 use super::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::answer::{Answer, Reply};
 use crate::cluster::Keyspace;
 use crate::context::Context;
 use crate::error::OpError;
 use crate::event::Effect;
-use crate::id::{Dot, Key};
-use crate::job::{Apply, AskJob, Deed, Job, Question, Told};
+use crate::id::Key;
+use crate::job::{AskJob, Job, Question, Told};
 use crate::message::Tag;
 use crate::operation::Operation;
 use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -61,33 +61,6 @@ enum Thinks {
     Merge { versions: Vec<Version>, context: Option<Context> },
 }
 
-/// What an operation starts from: what R owners hold, and what they said about earlier attempts.
-pub(super) struct Basis {
-    versions: Vec<Version>,
-    context: Context,
-    recalled: Option<Recalled>,
-}
-
-impl Basis {
-    /// How the operation is applied, what its version supersedes, and the claim of a retry.
-    pub(super) fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
-        let Self { versions: mut seen, mut context, recalled } = self;
-        let claim = recalled.as_ref().map(|recalled| recalled.claim);
-        let mut deed = Deed::Operate(operation);
-        if let Some((dot, record)) = recalled.and_then(|recalled| recalled.known) {
-            deed = Deed::Again(dot);
-            // One read more: each side drops what the other one knows to be superseded.
-            let (theirs, seen_there) = (record.versions(), record.context());
-            let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
-            let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
-            seen.retain(|v| !seen_there.covers(v.dot) || has(theirs, v.dot));
-            seen.extend(new);
-            context.unite(&seen_there);
-        }
-        (Apply { seen, deed, connection }, context, claim)
-    }
-}
-
 impl GuestOp {
     pub(super) const fn request(&self) -> &Request {
         &self.request
@@ -120,6 +93,18 @@ impl Node {
         self.insert(tag, Op { waiter, deadline, bytes, kind });
         self.begin_read(step, Op { waiter: Waiter::Guest(tag), deadline, bytes: 0, kind: Kind::Read(read) });
         Ok(())
+    }
+
+    /// Starts the quorum read of an operation on a data type. `recalled`: what the replicas know of earlier attempts.
+    pub(super) fn read_for_apply(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: Request,
+        (key, operation): (Key, Bytes),
+        recalled: Option<Recalled>,
+    ) -> Result<(), OpError> {
+        self.start_guest(step, client, request, key, PluginCall::Apply(operation, recalled))
     }
 
     /// The key is read.

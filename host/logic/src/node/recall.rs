@@ -18,7 +18,6 @@
 //! tables, all members are asked: one that owned the partition may have applied the operation. A member that left takes
 //! its receipts with it. It counts as a silent replica for retries of operations that are older than its removal.
 
-use super::guest::PluginCall;
 use super::own::WriteAsked;
 use super::{Client, JobFor, Kind, Node, Op, Step};
 use crate::cluster::{Keyspace, State, TableDigest};
@@ -325,13 +324,7 @@ impl Node {
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })
         } else {
-            self.start_guest(
-                step,
-                (waiter, deadline),
-                op.request,
-                op.key,
-                PluginCall::Apply(op.operation, Some(recalled)),
-            )
+            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.operation), Some(recalled))
         };
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));

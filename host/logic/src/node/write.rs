@@ -2,12 +2,14 @@
 //!
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
-use super::guest::Basis;
 use super::own::WriteAsked;
+use super::recall::Recalled;
 use super::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::cluster::Keyspace;
+use crate::context::Context;
 use crate::error::OpError;
 use crate::id::{Dot, Key, NodeId};
+use crate::job::Apply;
 use crate::job::Deed;
 use crate::message::{Message, Refused, Tag, WriteOutcome};
 use crate::port::Policy;
@@ -28,6 +30,33 @@ pub(super) enum Update {
     Delete,
     /// An operation on a data type, with the quorum read that it starts from.
     Apply(Bytes, Basis),
+}
+
+/// What an operation starts from: what R owners hold, and what they said about earlier attempts.
+pub(super) struct Basis {
+    pub(super) versions: Vec<Version>,
+    pub(super) context: Context,
+    pub(super) recalled: Option<Recalled>,
+}
+
+impl Basis {
+    /// How the operation is applied, what its version supersedes, and the claim of a retry.
+    fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
+        let Self { versions: mut seen, mut context, recalled } = self;
+        let claim = recalled.as_ref().map(|recalled| recalled.claim);
+        let mut deed = Deed::Operate(operation);
+        if let Some((dot, record)) = recalled.and_then(|recalled| recalled.known) {
+            deed = Deed::Again(dot);
+            // One read more: each side drops what the other one knows to be superseded.
+            let (theirs, seen_there) = (record.versions(), record.context());
+            let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
+            let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
+            seen.retain(|v| !seen_there.covers(v.dot) || has(theirs, v.dot));
+            seen.extend(new);
+            context.unite(&seen_there);
+        }
+        (Apply { seen, deed, connection }, context, claim)
+    }
 }
 
 /// When the value of a put expires, in Unix milliseconds. Zero: never.

@@ -2,10 +2,13 @@
 //! answers health checks and `mks status`, and refuses requests for data at once.
 
 use super::{CALLS_MAX, OPERATORS_MAX};
+use crate::call::{Call, OperatorCall};
 use crate::config::Config;
 use crate::disk::SharedOutlines;
 use crate::epoch_log::{EpochLog, LogStatus, ProposeError};
-use crate::handle::{Call, Handle, OperatorCall, PumpView, Site};
+use crate::grpc;
+use crate::handle::{Handle, Site};
+use crate::http;
 use crate::keys::ClusterKeys;
 use crate::lifecycle::Lifecycle;
 use crate::memory::Budget;
@@ -17,7 +20,7 @@ use crate::plugins::Plugins;
 use crate::security::Security;
 use crate::token::Tokens;
 use crate::trace::Tracer;
-use crate::{grpc, http};
+use crate::view::PumpView;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};

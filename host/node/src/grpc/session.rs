@@ -6,8 +6,9 @@
 //! the client does not read. What the pump answers meanwhile takes the room that there is for [`Unread`] answers.
 
 use super::convert::{self, Checker};
+use crate::call::{Call, SessionReply, Waiter};
 use crate::fault::{Fault, Reason};
-use crate::handle::{Call, Handle, SessionReply, Waiter};
+use crate::handle::Handle;
 use crate::metrics::{Open, Surface};
 use crate::net::{Held, Refused, Stopping, Unread};
 use crate::security::Caller;

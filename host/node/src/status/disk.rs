@@ -1,6 +1,7 @@
 //! Warnings about the disk and the store.
 
-use crate::handle::{Handle, ScrubView};
+use crate::handle::Handle;
+use crate::view::ScrubView;
 use crate::warning::{Code, SHOW_LOG, Warning, quoted};
 use mks_logic::port::{DiskSpace, ShadowState, ShadowStats};
 

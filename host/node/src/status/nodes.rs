@@ -1,6 +1,7 @@
 //! Warnings about other nodes and clocks.
 
-use crate::handle::{Handle, PeerView};
+use crate::handle::Handle;
+use crate::view::PeerView;
 use crate::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::State;
 use mks_logic::id::NodeId;

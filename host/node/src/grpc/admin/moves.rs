@@ -1,8 +1,8 @@
 //! What moves: the change of the table that is under way, and this node's part of it.
 
 use super::AdminService;
-use crate::handle::ChangeView;
 use crate::status;
+use crate::view::ChangeView;
 use mks_logic::cluster::{Change, Standing};
 use mks_logic::moves::{Moving, Phase, Way};
 use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};

@@ -1,7 +1,8 @@
 //! What a node tells of its looks at its own disk.
 
 use super::PROGRESS_PERIOD;
-use crate::handle::{Handle, ScrubView};
+use crate::handle::Handle;
+use crate::view::ScrubView;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks_logic::node::{DiskFault, ScrubFigures};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::cluster::Shadow;
+use crate::replica::Outlines;
 use crate::shadow::Findings;
 use crate::testing::{Tallies, UNION_CODE, WORDS, WORDS_CODE};
 

@@ -1,9 +1,9 @@
 //! Tests of causal keyspaces: writes that say what they have seen, and dots that owners mint.
 
+use super::super::*;
 use crate::digest::{Age, Range};
 use crate::id::{Epoch, NodeId};
 use crate::job::{ScrubOutcome, ScrubWork};
-use crate::replica::*;
 use crate::testing::{CARTS, Disk, PARTITION_BITS, Rules, formed, job, key, version};
 use proptest::prelude::*;
 

@@ -1,8 +1,31 @@
-//! The port to the cache of outlines.
+//! What a disk job works with: the store, its indexes, and the plugins.
 
+use crate::digest::Digests;
 use crate::message::Refused;
+use crate::mint::Mints;
 use crate::outline::Outline;
+use crate::port::{DataTypes, Resolve, Store};
 use crate::record::Record;
+
+/// What an owner works with.
+#[derive(Clone, Copy)]
+#[expect(missing_debug_implementations, reason = "borrowed trait objects")]
+pub struct Ports<'a> {
+    /// Where records lie.
+    pub store: &'a dyn Store,
+    /// What is remembered of them. Nobody else changes it, or the table of records, meanwhile.
+    pub outlines: &'a dyn Outlines,
+    /// The sums over the records: they change when the records do.
+    pub digests: &'a dyn Digests,
+    /// Names for new writes of causal keyspaces.
+    pub mints: &'a Mints,
+    /// Settles siblings.
+    pub resolve: &'a dyn Resolve,
+    /// Changes states of data types.
+    pub types: &'a dyn DataTypes,
+    /// Q = 2^bits.
+    pub partition_bits: u8,
+}
 
 /// Shared between the writer, which changes it, and the threads that answer digest reads.
 pub trait Outlines: Send + Sync {

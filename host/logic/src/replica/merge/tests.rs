@@ -6,6 +6,7 @@ mod valued;
 use super::*;
 use crate::digest::{Age, Range};
 use crate::id::Epoch;
+use crate::port::StoreError;
 use crate::testing::{ALONE, Disk, FIRST, FIRST_CODE, Rules, formed, job, key, version};
 use crate::time::Hlc;
 use crate::version::Version;

@@ -11,21 +11,23 @@
 //! Some resolvers look at values (`valued`). They are asked about one conflict at a time, and only where they settle a
 //! keyspace is what a write meets read from the store.
 
+use super::ports::Ports;
+use super::read::{read, refusal};
 use crate::cluster::Shadows;
 use crate::context::Context;
-use crate::digest::{self, Delta, Digests};
+use crate::digest::{self, Delta};
 use crate::id::{Dot, Key, KeyspaceId, Place};
 use crate::job::WriteJob;
-use crate::message::{ReadOutcome, Refused, Want, WriteOutcome};
+use crate::message::{Refused, WriteOutcome};
 use crate::mint::Mints;
 use crate::note;
 use crate::outline::{Outline, Row};
 use crate::port::{
-    Batch, Change, Columns, DataTypes, Durability, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store,
-    StoreError, Table, Verdict,
+    Batch, Change, Columns, Durability, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store, Table,
+    Verdict,
 };
 use crate::receipt::{self, Receipt};
-use crate::record::{DecodeError, Record};
+use crate::record::Record;
 use crate::shadow::{Gathering, Trial};
 use crate::time::Hlc;
 use crate::version::Version;
@@ -33,11 +35,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-mod outlines;
 mod typed;
 mod valued;
-
-pub use outlines::Outlines;
 
 /// Siblings of one key beyond which no client may add another. They pile up where writers do not say what they have
 /// seen, or a resolver fails. What other owners hold is taken all the same: two of them, each below the bound, may be
@@ -46,26 +45,6 @@ pub const SIBLINGS_MAX: usize = 64;
 /// The same for all of their values, bytes: each record has to fit into one message between nodes, also where owners
 /// that were apart have different ones.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
-
-/// What an owner works with.
-#[derive(Clone, Copy)]
-#[expect(missing_debug_implementations, reason = "borrowed trait objects")]
-pub struct Ports<'a> {
-    /// Where records lie.
-    pub store: &'a dyn Store,
-    /// What is remembered of them. Nobody else changes it, or the table of records, meanwhile.
-    pub outlines: &'a dyn Outlines,
-    /// The sums over the records: they change when the records do.
-    pub digests: &'a dyn Digests,
-    /// Names for new writes of causal keyspaces.
-    pub mints: &'a Mints,
-    /// Settles siblings.
-    pub resolve: &'a dyn Resolve,
-    /// Changes states of data types.
-    pub types: &'a dyn DataTypes,
-    /// Q = 2^bits.
-    pub partition_bits: u8,
-}
 
 /// A version of a slot: what decides about it, and its value unless that is only in the store.
 struct Candidate {
@@ -229,15 +208,6 @@ fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: 
         *outcome = WriteOutcome::Refused(refused);
     }
     false
-}
-
-/// How a peer hears of a store's error.
-#[must_use]
-pub fn refusal(error: &StoreError) -> Refused {
-    match error {
-        StoreError::Full(_) => Refused::DiskFull,
-        StoreError::Corrupt(_) | StoreError::Fatal(_) | StoreError::Io(_) => Refused::Store,
-    }
 }
 
 impl Slot {
@@ -435,32 +405,6 @@ impl Slot {
         let tombstone = note::tombstone(&outline.rows).filter(|_| !self.policy.causal)?;
         Place::of_engine_key(key).map(|place| note::note(place.partition, tombstone.epoch, key))
     }
-}
-
-/// The digest of what this owner holds of `key`, where that takes no disk.
-#[must_use]
-pub fn remembered(outlines: &dyn Outlines, key: &Key, partition_bits: u8) -> Option<ReadOutcome> {
-    outlines.get(&key.engine_key(partition_bits)).map(|outline| ReadOutcome::Digest(outline.digest))
-}
-
-/// What this owner holds of `key`. A digest that is remembered costs no disk.
-#[must_use]
-pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
-    let key = key.engine_key(ports.partition_bits);
-    let record = || read(ports.store, &key);
-    let found = match want {
-        Want::Record => record().map(ReadOutcome::Record),
-        Want::Digest => ports.outlines.digest(&key, &record).map(ReadOutcome::Digest),
-    };
-    found.unwrap_or_else(ReadOutcome::Refused)
-}
-
-fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {
-    let bytes = store.get(Table::Records, key).map_err(|error| refusal(&error))?;
-    Record::decode(&bytes.unwrap_or_default()).map_err(|error| match error {
-        DecodeError::FutureFormat(_) => Refused::Store,
-        DecodeError::Malformed | DecodeError::Damaged => Refused::DamagedRecord,
-    })
 }
 
 /// Asks each resolver once for all conflicts of the group that are its business, and those that look at values about

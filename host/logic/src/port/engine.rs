@@ -1,6 +1,6 @@
 //! Storage engines that run in the sandbox: what they and the store need of one another.
 
-use super::{Change, Rows, StoreError, Table};
+use super::{Change, FreeSpace, Rows, StoreError, Table};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -95,18 +95,6 @@ pub trait GuestEngine: Send {
     /// # Errors
     /// When it could not be done.
     fn maintain(&mut self, free: FreeSpace) -> Result<bool, StoreError>;
-}
-
-/// What a disk has left for an engine that gives space back by writing once more what is alive beside it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum FreeSpace {
-    /// Nobody misses what is dead.
-    #[default]
-    Enough,
-    /// Clients are refused, or soon will be: space has to be given back whatever that costs.
-    Low,
-    /// What is left is for the log without which a node stops: only what needs no copies can be given back.
-    Spent,
 }
 
 /// A part of a table.

@@ -1,0 +1,265 @@
+//! Delivers stored hints to their owners, one window at a time, and removes those that an owner has acknowledged.
+
+use super::{Counted, Debt, For, Kept, Phase, WINDOW_MIN};
+use crate::cluster::TableDigest;
+use crate::event::Effect;
+use crate::id::NodeId;
+use crate::job::{Hint, HintCount, HintId, HintWork};
+use crate::message::{Message, Refused, Tag, WriteOutcome};
+use crate::node::own::WriteAsked;
+use crate::node::{Cause, HintDropped, JobFor, Node, SOON, Step};
+use crate::port::Durability;
+use crate::time::MonoUs;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+impl Node {
+    /// Whether it makes sense to read an owner's hints now. Those of an owner that left go to others, if they counted.
+    fn is_payable(&self, owner: NodeId, owed: &HintCount) -> bool {
+        if self.state.members.contains_key(&owner) { owed.count > 0 && self.is_linked(owner) } else { owed.counted > 0 }
+    }
+
+    /// When something is due.
+    pub(in crate::node) fn hints_wake(&self) -> Option<MonoUs> {
+        self.hints.next_wake(|owner, owed| self.is_payable(owner, owed))
+    }
+
+    /// To whom a hint goes: to its owner; but where that owns the key no more, and the hint counted, to one that does.
+    /// `None`: to nobody, now.
+    fn hint_receiver(&self, hint: &Hint) -> Option<NodeId> {
+        let owner = hint.id.owner;
+        if self.state.is_dropped(hint.key.keyspace) {
+            return None;
+        }
+        let owners = self.state.tables(hint.id.partition, hint.key.keyspace).all();
+        if owners.is_empty() || owners.contains(&owner) {
+            return self.state.members.contains_key(&owner).then_some(owner);
+        }
+        // Others hold what was acknowledged: whoever gained the partition fetched it.
+        if !hint.counted {
+            return None;
+        }
+        owners.iter().copied().find(|other| *other == self.me || self.is_linked(*other))
+    }
+
+    /// Goes on with an owner's hints, if it can be reached and it is time.
+    fn pay(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let payable = self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed));
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
+        if debt.phase != Phase::Idle || debt.at > step.now.mono_us || !payable {
+            return;
+        }
+        (debt.phase, debt.grown) = (Phase::Loading, false);
+        let most = self.limits.hint_window_max;
+        let count_max = if debt.window == 0 { most } else { debt.window.min(most) };
+        let (after, bytes_max) = (debt.after, self.limits.hint_window_bytes_max);
+        self.hint_job(step, For::Load(owner), HintWork::Load { owner, after, count_max, bytes_max });
+    }
+
+    pub(super) fn loaded(&mut self, step: &mut Step<'_>, owner: NodeId, hints: Vec<Hint>, damaged: Vec<HintId>) {
+        if !self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed)) {
+            self.rest(step, owner);
+            return;
+        }
+        if hints.is_empty() && damaged.is_empty() {
+            self.passed(step, owner);
+            return;
+        }
+        for id in &damaged {
+            self.hint_dropped(id, HintDropped::Damaged);
+        }
+        let routes: Vec<(Tag, Option<NodeId>)> =
+            hints.iter().map(|hint| (self.tag(), self.hint_receiver(hint))).collect();
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
+        debt.phase = Phase::Sent;
+        debt.at = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
+        debt.after = hints.iter().map(|hint| &hint.id).chain(&damaged).max().copied();
+        debt.settled.extend(damaged.into_iter().map(|id| Kept { id, bytes: 0, counted: false }));
+        let mut ours = Vec::new();
+        for ((tag, to), hint) in routes.into_iter().zip(hints) {
+            let kept = Kept { id: hint.id, bytes: hint.bytes(), counted: hint.counted };
+            let Some(to) = to else {
+                if kept.counted && !self.state.is_dropped(hint.key.keyspace) {
+                    // No way now.
+                    debt.pause = true;
+                } else {
+                    debt.settled.push(kept);
+                    self.figures.hints_dropped[HintDropped::Removed as usize] += 1;
+                }
+                continue;
+            };
+            debt.sent.insert(tag, kept);
+            self.hints.tags.insert(tag, (owner, to));
+            // Its ack ends the debt: it must be as good as the disk.
+            let (fresh, ordered, table, durability) = (false, false, TableDigest::default(), Durability::Sync);
+            let Hint { key, version, past, .. } = hint;
+            if to == self.me {
+                ours.push((tag, WriteAsked::plain(key, version, past, fresh, durability)));
+                continue;
+            }
+            let message = Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt: None };
+            step.out.push(Effect::Send { to, message });
+        }
+        for (tag, asked) in ours {
+            match self.admit(&asked.key) {
+                Ok(policy) => self.write_here(step, JobFor::Own(tag), asked, policy),
+                Err(refused) => drop(self.hint_answered(step, tag, self.me, &WriteOutcome::Refused(refused))),
+            }
+        }
+        self.window_ends(step, owner);
+    }
+
+    /// There is nothing after the last hint that was read.
+    fn passed(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
+        if debt.after.is_none() && debt.changing == 0 && !debt.grown {
+            // A whole pass found nothing: whatever the count says, all is paid.
+            self.hints.bytes -= debt.owed.bytes;
+            debt.owed = HintCount::default();
+        }
+        debt.after = None;
+        debt.phase = Phase::Idle;
+        let pause_ms = if debt.changing == 0 { 0 } else { self.limits.hint_retry_ms };
+        debt.at = step.now.mono_us + pause_ms * 1_000;
+        self.pay(step, owner);
+    }
+
+    /// An owner answered a hint. False when it was none.
+    pub(in crate::node) fn hint_answered(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        from: NodeId,
+        outcome: &WriteOutcome,
+    ) -> bool {
+        let Some((owner, _)) = self.hints.tags.get(&tag).copied().filter(|(_, to)| *to == from) else { return false };
+        self.hints.tags.remove(&tag);
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return true };
+        let Some(kept) = debt.sent.remove(&tag) else { return true };
+        match outcome {
+            WriteOutcome::Held
+            | WriteOutcome::Minted { .. }
+            | WriteOutcome::Applied { .. }
+            | WriteOutcome::Recalled(_) => {
+                debt.settled.push(kept);
+                self.figures.hints_replayed += 1;
+                self.figures.repairs[Cause::Hint as usize] += 1;
+            }
+            WriteOutcome::Refused(refused) if refused.passes() => {
+                debt.pause = true;
+                debt.busy |= *refused == Refused::Busy;
+            }
+            // It was promised: whatever the reason, it stays, and shows as owed.
+            _ if kept.counted => debt.pause = true,
+            WriteOutcome::Refused(Refused::NotOwner) => {
+                // Somebody else is the owner now, and got it otherwise: nothing needs sync here.
+                debt.settled.push(kept);
+                self.figures.hints_dropped[HintDropped::Refused as usize] += 1;
+            }
+            // No peer says the last one.
+            WriteOutcome::Refused(_)
+            | WriteOutcome::StaleStamp { .. }
+            | WriteOutcome::StaleEpoch { .. }
+            | WriteOutcome::NotApplied(_) => {
+                debt.settled.push(kept);
+                self.hint_dropped(&kept.id, HintDropped::Refused);
+            }
+        }
+        self.window_ends(step, owner);
+        true
+    }
+
+    /// Once everything of a window is answered, what is settled is removed and the next window follows.
+    fn window_ends(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
+        if debt.phase != Phase::Sent || !debt.sent.is_empty() {
+            return;
+        }
+        debt.phase = Phase::Idle;
+        debt.at = step.now.mono_us;
+        let (busy, settled) = (core::mem::take(&mut debt.busy), core::mem::take(&mut debt.settled));
+        if core::mem::take(&mut debt.pause) {
+            // What is refused for what it is goes out again in the next pass: others wait behind it.
+            debt.after = debt.after.filter(|_| !busy);
+            // It is busy, and took something all the same.
+            let part = if busy && !settled.is_empty() { SOON } else { 1 };
+            debt.at += self.limits.hint_retry_ms * 1_000 / part;
+        }
+        // As many as it had room for, and more again when it has.
+        let grown = if 2 * debt.window < self.limits.hint_window_max { 2 * debt.window } else { 0 };
+        debt.window = if busy { settled.len().max(WINDOW_MIN) } else { grown };
+        if !settled.is_empty() {
+            debt.changing += 1;
+            let ids = settled.iter().map(|kept| kept.id).collect();
+            self.hint_job(step, For::Drop(owner, settled), HintWork::Drop(ids));
+        }
+        self.pay(step, owner);
+    }
+
+    /// What is on its way will not be answered.
+    pub(super) fn window_lost(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
+        for tag in core::mem::take(&mut debt.sent).into_keys() {
+            self.hints.tags.remove(&tag);
+        }
+        debt.pause = true;
+        self.window_ends(step, owner);
+        if let Some(debt) = self.hints.debts.get_mut(&owner) {
+            debt.after = None;
+        }
+    }
+
+    /// Not now: from the start, after a pause.
+    pub(super) fn rest(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        if let Some(debt) = self.hints.debts.get_mut(&owner) {
+            debt.phase = Phase::Idle;
+            debt.after = None;
+            debt.at = step.now.mono_us + self.limits.hint_retry_ms * 1_000;
+        }
+        self.hints_of_members(step);
+    }
+
+    /// The way to a node opened or broke.
+    pub(in crate::node) fn hints_link(&mut self, step: &mut Step<'_>, node: NodeId, up: bool) {
+        if !up {
+            for owner in self.hints_sent_to(node) {
+                self.window_lost(step, owner);
+            }
+        } else if let Some(debt) = self.hints.debts.get_mut(&node).filter(|debt| debt.phase == Phase::Idle) {
+            debt.at = step.now.mono_us;
+            self.pay(step, node);
+        }
+    }
+
+    /// Whose hints wait for an answer of this node. It may be another node than the one that they were kept for.
+    fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
+        self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
+    }
+
+    /// The answers of this node may be lost: hints that wait for one are sent again, at once.
+    pub(in crate::node) fn hints_again(&mut self, step: &mut Step<'_>, node: NodeId) {
+        for owner in self.hints_sent_to(node) {
+            self.window_lost(step, owner);
+            if let Some(debt) = self.hints.debts.get_mut(&owner).filter(|debt| debt.phase == Phase::Idle) {
+                debt.at = step.now.mono_us;
+                self.pay(step, owner);
+            }
+        }
+    }
+
+    pub(in crate::node) fn hints_tick(&mut self, step: &mut Step<'_>) {
+        if matches!(self.hints.counted, Counted::Again(at) if at <= step.now.mono_us) {
+            self.hints.counted = Counted::No;
+            self.hints_of_members(step);
+        }
+        let due = |(owner, debt): (&NodeId, &Debt)| (debt.at <= step.now.mono_us).then_some((*owner, debt.phase));
+        let due: Vec<(NodeId, Phase)> = self.hints.debts.iter().filter_map(due).collect();
+        for (owner, phase) in due {
+            match phase {
+                Phase::Idle => self.pay(step, owner),
+                Phase::Sent => self.window_lost(step, owner),
+                Phase::Loading | Phase::Forgetting => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! The traits through which the logic uses storage and plugins. `mks-store` and `mks-sandbox` implement them.
+
+mod store;
+mod resolver;
+mod data_type;
+mod adapter;
+mod engine;
+
+pub use adapter::{Adapt, AdaptError, Rows, UNREADABLE, Unpacked};
+pub use data_type::{DataTypes, NewState, TypeError};
+pub use engine::{FileError, Files, GuestEngine, Page, StartEngine};
+pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
+pub use store::{
+    BACK_ROWS, Batch, Change, DiskSpace, Durability, FreeSpace, Read, ShadowState, ShadowStats, Store, StoreError,
+    StoreStats, Table, Visit,
+};
