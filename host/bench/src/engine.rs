@@ -7,7 +7,7 @@ use crate::workload::{Picker, key_of};
 use anyhow::anyhow;
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use mks_logic::id::{Key, KeyspaceId};
+use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::port::{Change, Durability, Store, Table};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;

@@ -57,7 +57,7 @@ mod tests {
     use crate::request::key;
     use mks_proto::v1::RingRange;
 
-    /// A test in `mks_logic::id` asserts that the same key is in partition 189.
+    /// A test in `mks_logic::model::id` asserts that the same key is in partition 189.
     #[test]
     fn a_key_has_the_owners_of_its_partition_and_the_next_ones_after_a_cutover() {
         let range =

@@ -1,22 +1,22 @@
 //! Doubles of the ports, and builders of what tests need again and again. Only compiled for tests.
 
+use crate::cluster::ring::{Candidate, Ring};
 use crate::cluster::{Addresses, Keyspace, Member, Standing, State};
-use crate::context::Context;
-use crate::digest::{DigestTable, HoldsDigests, recompute};
-use crate::event::Input;
-use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
-use crate::job::{Done, HintId, JobId, Outcome, WriteJob};
-use crate::mint::Mints;
-use crate::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use crate::index::digest::{DigestTable, HoldsDigests, recompute};
+use crate::index::dots::Mints;
+use crate::index::metadata::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use crate::model::context::Context;
+use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::{Version, value_digest};
 use crate::port::{
     Batch, Change, Columns, DataTypes, Durability, FreeSpace, Merged, NewState, Policy, Read, Resolve, ResolveError,
     ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
 };
-use crate::record::Record;
+use crate::protocol::event::Input;
+use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
 use crate::replica::{Outlines, Ports};
-use crate::ring::{Candidate, Ring};
-use crate::time::Hlc;
-use crate::version::{Version, value_digest};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -4,10 +4,10 @@ use crate::fault::Fault;
 use crate::net::{Held, Unread};
 use crate::token::Seals;
 use crate::trace::Parent;
-use mks_logic::answer::Reply;
-use mks_logic::id::PartitionId;
+use mks_logic::model::id::PartitionId;
 use mks_logic::node::{ScrubFigures, SyncFigures};
-use mks_logic::request::Request;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::request::Request;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 

@@ -1,6 +1,6 @@
 //! The only place that asks the operating system what time it is.
 
-use mks_logic::time::{Clocks, Hlc, Now};
+use mks_logic::model::time::{Clocks, Hlc, Now};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -9,8 +9,8 @@
 
 use blake3::Hasher;
 use bytes::Bytes;
-use mks_logic::page::{Span, partition_key_end};
-use mks_logic::watch::{Cursor, Poll};
+use mks_logic::protocol::page::{Span, partition_key_end};
+use mks_logic::protocol::watch::{Cursor, Poll};
 
 const FORMAT: u8 = 1;
 const CHECK: usize = 8;
@@ -98,9 +98,9 @@ pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
-    use mks_logic::page::Show;
-    use mks_logic::watch::{Pass, Since, Source};
+    use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+    use mks_logic::protocol::page::Show;
+    use mks_logic::protocol::watch::{Pass, Since, Source};
 
     fn span(partition_key: &'static str, from: &str) -> Span {
         let key = Key { keyspace: KeyspaceId(3), partition_key: partition_key.into(), sort_key: Bytes::new() };

@@ -21,8 +21,8 @@ pub use outlines::{OutlineUsage, SharedOutlines};
 pub use parts::DiskParts;
 
 use crate::event::Event;
-use mks_logic::job::{Done, Job, Outcome, Queue, ReadJob};
-use mks_logic::message::Want;
+use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
+use mks_logic::protocol::message::Want;
 use mks_logic::replica::{self, Outlines};
 use readers::{HANDED_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
 use std::io;

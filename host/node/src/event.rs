@@ -1,10 +1,10 @@
 //! What the disk's threads and the streams between nodes tell the pump.
 
 use crate::trace::Parent;
-use mks_logic::id::NodeId;
-use mks_logic::job::Done;
-use mks_logic::message::{Message, Tag};
-use mks_logic::time::Clocks;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Clocks;
+use mks_logic::protocol::job::Done;
+use mks_logic::protocol::message::{Message, Tag};
 
 /// What reaches the pump from the node's own threads and tasks.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ mod reason;
 pub use reason::{Reason, Retry};
 
 use bytes::Bytes;
-use mks_logic::error::OpError;
+use mks_logic::protocol::error::OpError;
 use mks_proto::v1::ErrorDetail;
 use tonic::Status;
 

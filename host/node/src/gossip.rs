@@ -1,11 +1,11 @@
 //! The gossip socket: one UDP port, every datagram [sealed](seal), and a `book` of where the members listen.
 //!
 //! It carries bytes and proves their sender. What they mean, and whether the sender is a member, is for
-//! [`mks_logic::member`] to say.
+//! [`mks_logic::cluster::gossip`] to say.
 
 use crate::keys::ClusterKeys;
 use bytes::Bytes;
-use mks_logic::id::{Incarnation, NodeId};
+use mks_logic::model::id::{Incarnation, NodeId};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use seal::{Opener, SEALED_BYTES_MAX, Sealer};

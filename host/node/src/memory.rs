@@ -7,7 +7,7 @@ mod machine;
 
 pub use machine::{LIMIT_BYTES_MIN, Machine};
 
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
 
 const MIB: u64 = 1 << 20;
 

@@ -1,6 +1,6 @@
 //! How many scans and watches a node serves, and how fast they read.
 
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};

@@ -7,9 +7,9 @@ use crate::pace::Place;
 use crate::security::Caller;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
-use mks_logic::answer::Answer;
-use mks_logic::error::OpError;
-use mks_logic::request::Request;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::request::Request;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -141,7 +141,7 @@ fn deliver_within<T: Send + 'static>(
 mod tests {
     use super::*;
     use crate::pace::Scans;
-    use mks_logic::limits::Limits;
+    use mks_logic::model::limits::Limits;
 
     #[tokio::test]
     async fn a_client_that_reads_nothing_loses_its_place_and_gets_an_error_later() {

@@ -1,7 +1,7 @@
 //! Context tokens: what a reader has seen of one key, in a form that clients keep and give back and can't make.
 //!
 //! ```text
-//! 1 | context, as `mks_logic::context` writes it | BLAKE3 tag 32
+//! 1 | context, as `mks_logic::model::context` writes it | BLAKE3 tag 32
 //! ```
 //!
 //! The tag is over the version, the cluster, the keyspace, the key and the context, under a key that is derived from
@@ -14,14 +14,14 @@
 use crate::cursor;
 use crate::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
-use mks_logic::answer::{Answer, Reply};
 use mks_logic::cluster::State;
-use mks_logic::context::Context;
-use mks_logic::id::Key;
-use mks_logic::operation::{OperationKind, Target};
-use mks_logic::page::Span;
-use mks_logic::request::Request;
-use mks_logic::session::Session;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::Key;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::operation::{OperationKind, Target};
+use mks_logic::protocol::page::Span;
+use mks_logic::protocol::request::Request;
+use mks_logic::protocol::session::Session;
 use std::fmt;
 use std::sync::Arc;
 
@@ -222,7 +222,7 @@ impl Seals {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::{Dot, Incarnation, KeyspaceId, NodeId};
+    use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId};
 
     const CLUSTER: u128 = 7;
 
@@ -240,7 +240,7 @@ mod tests {
         let (tokens, mut session) = (Tokens::new(&[1; 32].into()), Session::default());
         let mut write = |number: u64| {
             let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
-            session.wrote(&key, mks_logic::time::Hlc::from_ms(1_790_000_000_000 + number));
+            session.wrote(&key, mks_logic::model::time::Hlc::from_ms(1_790_000_000_000 + number));
             tokens.seal_session(7, &session)
         };
         assert_eq!(mks_proto::context_text::to_text(&write(0)), "AQAAAAAAAABsUMSgaZkSbGkhPxGV");

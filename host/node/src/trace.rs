@@ -7,7 +7,7 @@ mod steps;
 pub(crate) use steps::Steps;
 
 use hyper::HeaderMap;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt as _, TracerProvider as _,

@@ -1,9 +1,9 @@
 //! The snapshot of its state that the event loop publishes for status pages and metrics.
 
-use mks_logic::id::{Incarnation, Key, NodeId};
-use mks_logic::job::HintCount;
-use mks_logic::moves::Moving;
+use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::node::{DiskFault, ScrubFigures, Sealing, SyncFigures};
+use mks_logic::protocol::job::HintCount;
+use mks_logic::replica::moves::Moving;
 use tokio::time::Instant;
 
 /// What a node knows of another one, for status pages.

@@ -1,6 +1,6 @@
 //! The kinds of warnings: one table for the admin API, `mks status`, `mks doctor`, `/metrics` and the dashboard.
 
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_proto::v1::Severity::{self, Critical, Note, Warning as Act};
 pub use mks_proto::v1::Warning;
 

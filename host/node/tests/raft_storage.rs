@@ -98,7 +98,7 @@ mod reopened {
         let large = |index| {
             let refused = Entry::QuarantinePlugin {
                 plugin: mks_logic::port::ResolverHash([1; 32]),
-                node: mks_logic::id::NodeId(1),
+                node: mks_logic::model::id::NodeId(1),
                 reason: "x".repeat(300 << 10),
             };
             openraft::Entry { log_id: id(index), payload: EntryPayload::Normal(refused) }

@@ -7,7 +7,7 @@
 //! - Loading a plugin from the cache: at most 1 ms.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::port::{Columns, Resolve, Verdict};
 use mks_sandbox::{Sandbox, SandboxOptions};
 use std::hint::black_box;

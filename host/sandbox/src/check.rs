@@ -9,9 +9,9 @@ use crate::resolver::{self, Answer as Metadata, Moment, Outcome, Resolver};
 use crate::values::Values;
 use bytes::Bytes;
 use mks_laws::{Answer, Life, Update, Version};
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{Columns, ResolveError, Verdict};
-use mks_logic::time::Hlc;
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 

@@ -2,11 +2,11 @@
 
 use crate::sandbox::Sandbox;
 use bytes::Bytes;
-use mks_logic::id::Dot;
+use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
 };
-use mks_logic::time::Hlc;
 use std::sync::Arc;
 
 /// Calls a sandbox's resolvers and data types with the normal limits, but failures do not count towards a quarantine.

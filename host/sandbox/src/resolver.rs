@@ -9,7 +9,7 @@ use crate::faults::{Blame, Faults};
 use crate::loader::{Interface, Loader, check_info};
 use crate::values::{SLACK_BYTES, Siblings, Values};
 use crossbeam_queue::ArrayQueue;
-use mks_logic::digest::key_hash;
+use mks_logic::index::digest::key_hash;
 use mks_logic::port::{Columns, ResolveError, ResolverHash, Verdict};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
@@ -462,7 +462,7 @@ fn checked(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::Dot;
+    use mks_logic::model::id::Dot;
 
     fn conflicts(sizes: &[usize]) -> Columns {
         let mut columns = Columns::default();

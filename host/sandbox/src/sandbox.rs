@@ -15,11 +15,11 @@ use crate::storage_engine::{self, Room, StorageEngine};
 use crate::value_adapter::Adapters;
 use crate::values::Values;
 use bytes::Bytes;
-use mks_logic::id::Dot;
+use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
-use mks_logic::time::Hlc;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;

@@ -4,9 +4,9 @@ use crate::modules::data_type;
 use crate::{conflicts, guests, sandbox};
 use bytes::Bytes;
 use mks_guest_sdk::codec::Writer;
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{DataTypes, Resolve, ResolveError, ResolverHash, Role, TypeError};
-use mks_logic::time::Hlc;
 use mks_sandbox::check::{self, Options};
 use mks_sandbox::{DataTypeError, Plugin, STATES_MAX, Sandbox, SandboxError, SandboxOptions};
 

@@ -12,7 +12,7 @@ mod stored;
 mod value_adapters;
 mod values;
 
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::port::Columns;
 use mks_sandbox::{Sandbox, SandboxOptions};
 use std::sync::Arc;

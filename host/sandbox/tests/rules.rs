@@ -1,10 +1,10 @@
 //! Compares the built-in resolvers with the native rules in `mks_logic`.
 
 use crate::{conflicts, guests, sandbox};
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Stamp;
 use mks_logic::port::{Columns, Resolve, ResolverHash, Verdict};
-use mks_logic::time::Hlc;
-use mks_logic::version::Stamp;
 use mks_sandbox::check::{self, Options};
 use mks_sandbox::{Plugin, Sandbox};
 use proptest::prelude::*;

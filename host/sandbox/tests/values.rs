@@ -2,7 +2,7 @@
 
 use crate::modules::{self, ANSWERS, RESOLVER, RESOLVER_0_1_0, value_resolver, value_resolver_with};
 use crate::{conflicts, sandbox};
-use mks_logic::id::Dot;
+use mks_logic::model::id::Dot;
 use mks_logic::port::{Columns, Merged, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 use mks_sandbox::check::{self, Law, Options};
 use mks_sandbox::{Moment, Outcome, Plugin, Sandbox, SandboxError, Values};

@@ -4,20 +4,20 @@
 //! `cargo bench -p mks-store --bench sums`
 
 use bytes::Bytes;
-use mks_logic::context::Context;
-use mks_logic::digest::{Buckets, Contributions, Delta, DigestTable, Digests, HoldsDigests, Range, Sums};
-use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
-use mks_logic::job::{JobId, WriteJob};
-use mks_logic::message::WriteOutcome;
-use mks_logic::mint::Mints;
-use mks_logic::outline::{Fingerprint, Outline, OutlineTable};
+use mks_logic::index::digest::{Buckets, Contributions, Delta, DigestTable, Digests, HoldsDigests, Range, Sums};
+use mks_logic::index::dots::Mints;
+use mks_logic::index::metadata::{Fingerprint, Outline, OutlineTable};
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::{Version, value_digest};
 use mks_logic::port::{
     Batch, Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role,
     Siblings, Store, TypeError, Verdict,
 };
+use mks_logic::protocol::job::{JobId, WriteJob};
+use mks_logic::protocol::message::WriteOutcome;
 use mks_logic::replica::{Outlines, Ports, absorb};
-use mks_logic::time::Hlc;
-use mks_logic::version::{Version, value_digest};
 use mks_store::{BUILT, Engine, Options, open};
 use std::collections::BTreeMap;
 use std::fs;

@@ -21,7 +21,7 @@ use mks_logic::port::{
     Adapt, AdaptError, Batch, Change, Durability, Read, Rows, Store, StoreError, StoreStats, Table, UNREADABLE,
     Unpacked, Visit,
 };
-use mks_logic::scrub::QUARANTINE;
+use mks_logic::replica::scrub::QUARANTINE;
 use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -5,11 +5,11 @@
 
 use crate::figures::{Noticed, clients, json, keys, noticed, setup};
 use bytes::Bytes;
-use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::{Version, value_digest};
 use mks_logic::port::{Batch, Change, Durability, Store, Table};
-use mks_logic::record::Record;
-use mks_logic::time::Hlc;
-use mks_logic::version::{Version, value_digest};
 use mks_store::Options;
 use mks_tests_cluster::Cluster;
 use std::ops::ControlFlow;

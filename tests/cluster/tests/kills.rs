@@ -3,8 +3,8 @@
 //! These tests open the data directory of a killed node, as its next start would.
 
 use mks_client::Client;
-use mks_logic::digest::{Age, DigestTable, Range, recompute};
-use mks_logic::id::{Epoch, KeyspaceId};
+use mks_logic::index::digest::{Age, DigestTable, Range, recompute};
+use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::{Read, Store, Table};
 use mks_store::{Engine, Options};
 use mks_tests_cluster::{Cluster, Contest, Node, NodeSetup};

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use mks_client::{Client, get_request, key};
+use mks_logic::model::record::Record;
+use mks_logic::model::version::value_digest;
 use mks_logic::port::{Change, Durability, Store, Table};
-use mks_logic::record::Record;
-use mks_logic::version::value_digest;
 use mks_proto::v1::{GetRequest, ReadOptions};
 use mks_store::{Options, open};
 use mks_tests_cluster::{Cluster, Node, TextClient as _, metric, mks, text};

@@ -5,14 +5,14 @@
 //! For every number of nodes, with and without losses on the network: what each node sends while nothing happens, and
 //! how long it takes until the first and the last node know of one that died. It fails when that is longer than 15
 //! simulated seconds, when a node that lives is taken for dead at the end, or when the price per node grows with the
-//! cluster. What runs is `mks_logic::member` at default settings; the network takes 0.5 to 5 ms. A datagram's seal, 65
+//! cluster. What runs is `mks_logic::cluster::gossip` at default settings; the network takes 0.5 to 5 ms. A datagram's seal, 65
 //! bytes, and the headers of UDP and IP are not counted.
 
 use bytes::Bytes;
+use mks_logic::cluster::gossip::{GossipSettings, Membership};
 use mks_logic::cluster::{Addresses, Member, Standing};
-use mks_logic::id::{Incarnation, NodeId};
-use mks_logic::member::{GossipSettings, Membership};
-use mks_logic::time::Now;
+use mks_logic::model::id::{Incarnation, NodeId};
+use mks_logic::model::time::Now;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 

@@ -6,8 +6,8 @@
 //! compared with the least that can be moved for such loads, and how long the slowest solve took. Every table is
 //! verified as every node would: spread over zones, and no node above its share rounded up, or 5 % above it.
 
-use mks_logic::id::NodeId;
-use mks_logic::ring::{Candidate, Ring};
+use mks_logic::cluster::ring::{Candidate, Ring};
+use mks_logic::model::id::NodeId;
 use std::time::Instant;
 
 const COPIES: u8 = 3;

@@ -8,7 +8,7 @@ use crate::plan::{Plan, part};
 use crate::world::World;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, ApiToken, Credential, Grant, UserChange};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 
 /// Runs with such administrators, percent.
 const ACCESS_PERCENT: u64 = 8;

@@ -9,13 +9,13 @@ use crate::mutation::Mutation;
 use crate::plan::{MS, Plan, part};
 use crate::site::{Phase, Site};
 use crate::workloads::{Invented, Kind, Known, Work};
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::context::{Context, Span};
-use mks_logic::event::Ticket;
-use mks_logic::id::{Key, NodeId};
-use mks_logic::operation::Operation;
+use mks_logic::model::context::{Context, Span};
+use mks_logic::model::id::{Key, NodeId};
 use mks_logic::port::Durability;
-use mks_logic::request::Request;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::event::Ticket;
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
 /// Deadlines that clients choose, milliseconds; `None` leaves it to the node.

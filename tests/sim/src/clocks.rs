@@ -8,9 +8,9 @@ use crate::plan::{MS, Plan, part};
 use crate::site::{Phase, Site};
 use crate::trouble::End;
 use crate::world::{Event, World};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
-use mks_logic::time::{Clocks, Hlc};
 
 const HOUR_MS: u64 = 3_600_000;
 /// How far ahead clocks may be. Nodes follow each other for a day.

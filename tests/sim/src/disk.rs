@@ -1,12 +1,11 @@
 //! A disk in memory: what was not synced is gone after a power cut, and it fails when it is told to.
 
 use bytes::Bytes;
-use mks_logic::job::HintId;
-use mks_logic::outline::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use mks_logic::index::metadata::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use mks_logic::model::record::Record;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
-use mks_logic::record::Record;
-use mks_logic::replica::Outlines;
-use mks_logic::scrub;
+use mks_logic::protocol::job::HintId;
+use mks_logic::replica::{Outlines, scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -8,11 +8,11 @@ use crate::plan::{Plan, part};
 use crate::rules::LWW_CODE;
 use crate::world::{Event, World};
 use mks_logic::cluster::{Entry, Keyspace};
-use mks_logic::event::{Input, Ticket};
-use mks_logic::id::{Key, KeyspaceId, NodeId};
-use mks_logic::operation::Operation;
+use mks_logic::model::id::{Key, KeyspaceId, NodeId};
 use mks_logic::port::Role;
-use mks_logic::request::Request;
+use mks_logic::protocol::event::{Input, Ticket};
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::request::Request;
 
 /// Runs with such a keyspace, percent.
 const DROPS_PERCENT: u64 = 12;

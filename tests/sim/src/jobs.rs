@@ -6,19 +6,16 @@ use crate::rules::rehearse;
 use crate::site::Phase;
 use crate::workloads::Kind;
 use crate::world::{Local, World};
-use mks_logic::event::Input;
-use mks_logic::hint;
-use mks_logic::id::NodeId;
-use mks_logic::job::{
+use mks_logic::model::id::NodeId;
+use mks_logic::port::Durability;
+use mks_logic::protocol::event::Input;
+use mks_logic::protocol::job::{
     AskJob, Done, HintJob, HintOutcome, HintWork, Job, Looked, MoveJob, MoveOutcome, MoveWork, Outcome, Question,
     ReadJob, ScrubJob, ScrubOutcome, ScrubWork, Told, WriteJob,
 };
-use mks_logic::message::WriteOutcome;
-use mks_logic::moves;
-use mks_logic::port::Durability;
-use mks_logic::replica;
-use mks_logic::scrub;
-use mks_logic::shadow::Trial;
+use mks_logic::protocol::message::WriteOutcome;
+use mks_logic::replica::shadow::Trial;
+use mks_logic::replica::{self, hint, moves, scrub};
 use std::collections::BTreeMap;
 
 impl World {

@@ -12,16 +12,17 @@ use crate::site::Site;
 use crate::workloads::Kind;
 use crate::world::{Local, World};
 use bytes::Bytes;
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::id::{Key, NodeId, Place};
-use mks_logic::job::{Job, ListJob, Outcome};
-use mks_logic::list::{self, Interval, ListOp};
-use mks_logic::message::{Message, PageOutcome};
-use mks_logic::operation::Operation;
-use mks_logic::page::{Listing, Page, PageAsk, Show, Span};
-use mks_logic::quorum::Spread;
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
+use mks_logic::coordinator::list::{Interval, ListOp};
+use mks_logic::coordinator::quorum::Spread;
+use mks_logic::model::id::{Key, NodeId, Place};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::job::{Job, ListJob, Outcome};
+use mks_logic::protocol::message::{Message, PageOutcome};
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::page::{Listing, Page, PageAsk, Show, Span};
+use mks_logic::replica;
 
 /// Runs with such clients, percent.
 const LISTS_PERCENT: u64 = 12;
@@ -158,7 +159,7 @@ impl World {
         let policy = machine.state.keyspaces[&listing.span.keyspace].policy();
         let mut op = ListOp::new(listing.clone(), vec![from], (1, Spread::default()), policy).within(1 << 20, 1_000);
         for (owner, ask) in op.unanswered() {
-            op.answered(owner, list::page(machine.ports(), &ask).0);
+            op.answered(owner, replica::read_page(machine.ports(), &ask).0);
         }
         let Interval { found, stop, .. } = op.interval(&machine.rules, machine.now(self.site.now_us).wall_ms);
         let Some(answer) = op.take(found, stop) else { return false };

@@ -9,11 +9,10 @@ use crate::types::{COUNTER_CODE, SET_CODE};
 use crate::workloads::Kind;
 use crate::world::{Event, World};
 use mks_logic::cluster::{Addresses, Entry, Keyspace, LEVEL, Openings, State, Wish};
-use mks_logic::event::Input;
-use mks_logic::id::Incarnation;
-use mks_logic::id::{KeyspaceId, NodeId};
+use mks_logic::model::id::{Incarnation, KeyspaceId, NodeId};
 use mks_logic::node::Node;
 use mks_logic::port::{ResolverHash, Role};
+use mks_logic::protocol::event::Input;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Few partitions, so that a handful of keys shares some of them.

@@ -10,13 +10,12 @@ use crate::world::{Event, World};
 use bytes::Bytes;
 use mks_logic::cluster::access::Access;
 use mks_logic::cluster::{LEVEL, State};
-use mks_logic::id::{Epoch, Key, NodeId};
-use mks_logic::job::WriteJob;
-use mks_logic::mint::Mints;
+use mks_logic::index::dots::Mints;
+use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Now;
 use mks_logic::node::{Node, NodeOptions};
-use mks_logic::replica::Ports;
-use mks_logic::scrub;
-use mks_logic::time::Now;
+use mks_logic::protocol::job::WriteJob;
+use mks_logic::replica::{Ports, scrub};
 use std::sync::Arc;
 
 /// Unix time at the start of every run, milliseconds.

@@ -9,15 +9,14 @@ use crate::site::{Phase, Site};
 use crate::workloads::Kind;
 use crate::world::{Event, Local, World};
 use bytes::Bytes;
-use mks_logic::context::Context;
-use mks_logic::digest::Age;
-use mks_logic::event::Input;
-use mks_logic::exchange::{SyncAnswer, SyncAsk};
-use mks_logic::id::{Epoch, Incarnation, NodeId};
-use mks_logic::message::Message;
-use mks_logic::message::WriteOutcome;
+use mks_logic::index::digest::Age;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Epoch, Incarnation, NodeId};
+use mks_logic::model::time::Clocks;
 use mks_logic::node::Node;
-use mks_logic::time::Clocks;
+use mks_logic::protocol::event::Input;
+use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
+use mks_logic::protocol::message::{Message, WriteOutcome};
 
 /// A connection is tried again after such a part of the time after which an idle node says something.
 const RECONNECT_PART: u64 = 25;

@@ -6,8 +6,8 @@ use crate::dice::Dice;
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
 use crate::workloads::Kind;
-use mks_logic::limits::Limits;
-use mks_logic::member::GossipSettings;
+use mks_logic::cluster::gossip::GossipSettings;
+use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 
 /// Microseconds of a millisecond.

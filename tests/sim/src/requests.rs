@@ -7,10 +7,10 @@ use crate::plan::MS;
 use crate::sessions;
 use crate::watchers;
 use crate::world::{Event, Local, World};
-use mks_logic::answer::Reply;
-use mks_logic::event::{Input, Ticket};
-use mks_logic::id::NodeId;
-use mks_logic::request::Request;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::event::{Input, Ticket};
+use mks_logic::protocol::request::Request;
 
 impl World {
     /// Gives a node a request at once, or when its pause ends.

@@ -2,12 +2,12 @@
 
 use crate::types;
 use bytes::Bytes;
-use mks_logic::id::Dot;
+use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
 };
-use mks_logic::shadow::{Findings, Trial};
-use mks_logic::time::Hlc;
+use mks_logic::replica::shadow::{Findings, Trial};
 use std::collections::BTreeSet;
 
 /// The code of last-write-wins.

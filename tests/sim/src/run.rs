@@ -8,8 +8,8 @@ use crate::trace::Keep;
 use crate::workloads::Known;
 use crate::world::World;
 use bytes::Bytes;
-use mks_logic::id::NodeId;
-use mks_logic::request::Request;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
 /// Most runs that one search for a smaller failing run may take.

@@ -7,15 +7,15 @@ use crate::plan::{MS, part};
 use crate::site::{Phase, Site};
 use crate::world::{Event, Timed, World};
 use mks_logic::cluster::{Entry, Mark};
-use mks_logic::id::{NodeId, PartitionId};
-use mks_logic::job::{Job, JobId, Outcome, Purge, SealJob, SealOutcome, SealWork, WriteJob};
-use mks_logic::message::Message;
+use mks_logic::index::metadata::Outline;
+use mks_logic::index::tombstones::{self, tombstone};
+use mks_logic::model::id::{NodeId, PartitionId};
+use mks_logic::model::time::Hlc;
 use mks_logic::node::Node;
-use mks_logic::note::{self, tombstone};
-use mks_logic::outline::Outline;
 use mks_logic::port::Durability;
-use mks_logic::purge;
-use mks_logic::time::Hlc;
+use mks_logic::protocol::job::{Job, JobId, Outcome, Purge, SealJob, SealOutcome, SealWork, WriteJob};
+use mks_logic::protocol::message::Message;
+use mks_logic::replica::purge;
 use std::cmp::Reverse;
 
 /// How long an epoch lasts once the trouble is over, microseconds.
@@ -113,7 +113,7 @@ impl World {
         let blind = Purge { seal: Mark { clock: Hlc(u64::MAX), ..purge.seal }, ..purge.clone() };
         let outcome = self.seal_work(id, &SealWork::Purge(blind));
         // The mark that says how far it came is no bug.
-        let mark = vec![note::mark(purge.partition, purge.seal)];
+        let mark = vec![tombstones::mark(purge.partition, purge.seal)];
         if matches!(outcome, SealOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(mark, Durability::Os);
         }
@@ -159,7 +159,7 @@ impl World {
     fn seal_work(&mut self, id: NodeId, work: &SealWork) -> SealOutcome {
         let purged = if let SealWork::Purge(purge) = work { Some(purge.partition) } else { None };
         let stamps = |world: &Self| -> Vec<Option<Hlc>> {
-            let outline = |key: &mks_logic::id::Key| {
+            let outline = |key: &mks_logic::model::id::Key| {
                 purged.filter(|partition| key.place(PARTITION_BITS).partition == *partition)?;
                 let record = world.site.machine(id).disk.record(&key.engine_key(PARTITION_BITS));
                 tombstone(&Outline::of(&record).rows).map(|row| row.written)

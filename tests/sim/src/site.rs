@@ -6,9 +6,9 @@ use crate::log::Log;
 use crate::machine::Machine;
 use crate::plan::Plan;
 use mks_logic::cluster::{Standing, State};
-use mks_logic::id::{Epoch, Key, NodeId};
+use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
 use mks_logic::node::Node;
-use mks_logic::time::Hlc;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

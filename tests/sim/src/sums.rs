@@ -1,7 +1,7 @@
 //! The sums over a process's records, as its threads share them.
 
-use mks_logic::digest::{DigestTable, HoldsDigests};
-use mks_logic::id::KeyspaceId;
+use mks_logic::index::digest::{DigestTable, HoldsDigests};
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Store, StoreError};
 use std::sync::{Mutex, PoisonError};
 

@@ -10,7 +10,7 @@ use crate::site::Phase;
 use crate::workloads::Kind;
 use crate::world::{Event, World};
 use mks_logic::cluster::{Copies, Entry, Keyspace, Standing, State, Wish};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! merges an actor's count by the higher one, a set takes an add that was heard of and is not there for removed.
 
 use bytes::Bytes;
-use mks_logic::id::Dot;
+use mks_logic::model::id::Dot;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,7 @@ use super::wire::{bytes, lines, recorded};
 use mks::epoch_log::storage::{LogStore, Machine, TypeConfig};
 use mks::epoch_log::{Kind, wire};
 use mks_logic::cluster::Entry;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_store::{Engine, Options};
 use openraft::raft::{

@@ -8,7 +8,7 @@ use super::releases;
 use mks::gossip::seal::Opener;
 use mks::keys::ClusterKeys;
 use mks::peer::convert::{from_wire, to_wire};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_proto::v1::PeerMessage;
 use prost::Message as _;
 use std::collections::BTreeSet;

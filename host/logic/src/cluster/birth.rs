@@ -4,9 +4,9 @@ use super::names::check_name;
 use super::{
     ADDRESSES_MOVE_LEVEL, Addresses, Applied, MEMBERS_MAX, Member, OPENINGS_MAX, Refusal, SUPERSEDED_MAX, State,
 };
-use crate::id::{Epoch, Incarnation, NodeId};
+use crate::cluster::ring::PARTITION_BITS_MAX;
+use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::port::ResolverHash;
-use crate::ring::PARTITION_BITS_MAX;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;

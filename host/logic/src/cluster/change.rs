@@ -10,8 +10,8 @@
 //! (one table).
 
 use super::{Copies, MEMBERS_MAX, Member, Refusal, State, check_zone};
-use crate::id::{Epoch, KeyspaceId, NodeId, PartitionId};
-use crate::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
+use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
+use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -7,8 +7,8 @@
 
 use super::change::{Change, Tables, same};
 use super::{Keyspace, Refusal, State};
-use crate::id::{KeyspaceId, NodeId, PartitionId};
-use crate::ring::{RING_WIDTH_MAX, Ring};
+use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
+use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;

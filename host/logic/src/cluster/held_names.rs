@@ -4,7 +4,7 @@
 //! would acknowledge writes for the new keyspace and store them in the old one.
 
 use super::{Applied, HELD_NAMES_LEVEL, Refusal, State};
-use crate::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::ToString;

@@ -2,7 +2,7 @@
 
 use super::change::Wish;
 use super::{Copies, Entry, NAME_BYTES_MAX, Refusal, State};
-use crate::id::{Epoch, KeyspaceId, NodeId};
+use crate::model::id::{Epoch, KeyspaceId, NodeId};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;

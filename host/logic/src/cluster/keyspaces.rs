@@ -5,8 +5,8 @@
 //! every member has applied the drop.
 
 use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, Refusal, State};
-use crate::id::KeyspaceId;
-use crate::ring::RING_WIDTH_MAX;
+use crate::cluster::ring::RING_WIDTH_MAX;
+use crate::model::id::KeyspaceId;
 use alloc::format;
 use alloc::string::ToString;
 

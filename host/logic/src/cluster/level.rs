@@ -5,7 +5,7 @@
 
 use super::change::Standing;
 use super::{Applied, Entry, Member, Refusal, State};
-use crate::id::NodeId;
+use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::format;
 
@@ -34,7 +34,7 @@ pub const DROP_LEVEL: u32 = 1;
 /// From this level on, a plugin that failed too often runs again by itself, once.
 pub const PAUSE_LEVEL: u32 = 1;
 
-/// From this level on, a node serves pages ([`crate::page`]), watches and session tokens for other nodes.
+/// From this level on, a node serves pages ([`crate::protocol::page`]), watches and session tokens for other nodes.
 pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {

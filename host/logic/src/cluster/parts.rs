@@ -2,9 +2,9 @@
 
 use super::names::{check_name, check_resolver_name};
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, Refusal, Standing, TTL_MS_MAX};
-use crate::id::{Incarnation, NodeId};
+use crate::cluster::ring::WEIGHT_MAX;
+use crate::model::id::{Incarnation, NodeId};
 use crate::port::{Durability, Policy, ResolverHash, Role};
-use crate::ring::WEIGHT_MAX;
 use alloc::format;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 //! operator. The next one lasts until an operator releases the plugin.
 
 use super::{Applied, Refusal, State};
-use crate::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::port::ResolverHash;
 use alloc::format;
 

@@ -2,8 +2,8 @@
 
 use super::change::Wish;
 use super::{Copies, Keyspace, Refusal, State};
-use crate::id::{Epoch, NodeId};
-use crate::ring::{Move, RING_WIDTH_MAX, Ring};
+use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
+use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 

@@ -7,7 +7,7 @@
 
 use super::names::{AT, check_name, check_version, full_name};
 use super::{Applied, Entry, Keyspace, Refusal, Standing, State};
-use crate::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeSet;
 use alloc::format;

@@ -1,6 +1,6 @@
 //! Why the epoch log refuses an entry, and what to do instead.
 
-use crate::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use crate::port::ResolverHash;
 use alloc::format;
 use alloc::string::{String, ToString};

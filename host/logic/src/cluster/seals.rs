@@ -7,9 +7,9 @@
 //! until they are rid of what they held.
 
 use super::{Change, Refusal, Standing, State};
-use crate::id::{Epoch, Incarnation, NodeId, PartitionId};
-use crate::ring::RING_WIDTH_MAX;
-use crate::time::Hlc;
+use crate::cluster::ring::RING_WIDTH_MAX;
+use crate::model::id::{Epoch, Incarnation, NodeId, PartitionId};
+use crate::model::time::Hlc;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;

@@ -1,11 +1,11 @@
 //! Which plugins shadow which keyspaces: they are asked about what the resolver of a keyspace has settled, and decide
-//! nothing ([`crate::shadow`]).
+//! nothing ([`crate::replica::shadow`]).
 //!
 //! A setting goes when the keyspace gets the candidate for its resolver, or one beside which the candidate has no
 //! place, and when the plugin is removed.
 
 use super::{Applied, Keyspace, Quarantine, Refusal, State};
-use crate::id::KeyspaceId;
+use crate::model::id::KeyspaceId;
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeMap;
 use alloc::format;

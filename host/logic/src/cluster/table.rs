@@ -1,7 +1,7 @@
 //! One number for all that says whom a request goes to: nodes that are in the same epoch have the same one.
 
 use super::{Copies, State};
-use crate::id::KeyspaceId;
+use crate::model::id::KeyspaceId;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 

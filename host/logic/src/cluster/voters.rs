@@ -3,7 +3,7 @@
 
 use super::change::Standing;
 use super::{Member, State};
-use crate::id::NodeId;
+use crate::model::id::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Most voters of the epoch log. Five outlive two lost ones; more would only make each entry slower.

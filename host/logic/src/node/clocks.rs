@@ -3,8 +3,8 @@
 
 use super::{Node, Peer};
 use crate::cluster::{Member, Standing};
-use crate::id::NodeId;
-use crate::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
+use crate::model::id::NodeId;
+use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
 
 /// See [`Node::stamp`].
 const TURNS: u64 = 16;
@@ -26,7 +26,7 @@ const fn leap(now: Now) -> i64 {
 impl Node {
     /// Takes in a peer's clocks. The hybrid clock of a peer whose wall clock is ahead of ours is not followed:
     /// otherwise one wrong clock would drag the whole cluster into the future.
-    pub(super) fn clock_of(&mut self, now: Now, from: NodeId, clock: Clocks) {
+    pub(crate) fn clock_of(&mut self, now: Now, from: NodeId, clock: Clocks) {
         let peer = self.peers.entry(from).or_default();
         peer.clock_offset_ms = clock.wall_ms as i64 - now.wall_ms as i64;
         peer.heard = Some(leap(now));
@@ -43,7 +43,7 @@ impl Node {
 
     /// Whether a peer's write is refused for its timestamp. One that is ahead of our clock is right where the peer's
     /// wall clock is not: clocks were set back since such timestamps were given.
-    pub(super) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
+    pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
     }
@@ -68,7 +68,7 @@ impl Node {
     }
 
     /// The timestamp of a write of this moment, above `above`.
-    pub(super) fn stamp(&mut self, now: Now, above: Hlc) -> Hlc {
+    pub(crate) fn stamp(&mut self, now: Now, above: Hlc) -> Hlc {
         // However far ahead that is: the whole cluster has said that nothing is stamped below it.
         self.clock.rise(self.promised());
         // Nodes that write above the same timestamp at the same time get different ones, so that one of them wins.

@@ -1,21 +1,22 @@
 //! Hinted handoff: what this node owes to owners that did not take a write, and how it pays (DDIA chapter 5; the Dynamo
 //! paper, 4.6).
 //!
-//! The hints lie in the store ([`crate::hint`]); here are only counts, and the window of those that are on their way.
+//! The hints lie in the store ([`crate::replica::hint`]); here are only counts, and the window of those that are on their way.
 //! A hint is paid when the owner holds it durably. One that can't be kept, or that can't be paid, is dropped: the place
 //! is remembered as needing sync, and anti-entropy mends it. A hint that counted towards a quorum is a promise: it is
 //! refused where there is no room, and otherwise stays until an owner of the key holds it.
 
 mod delivery;
+mod sloppy;
 
-use super::linger::After;
+use super::requests::linger::After;
 use super::{HintDropped, Kind, Node, Op, Step};
-use crate::event::Effect;
-use crate::id::{Epoch, NodeId, PartitionId};
-use crate::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork, Job, JobId};
-use crate::message::{Refused, Tag, WriteOutcome};
+use crate::model::id::{Epoch, NodeId, PartitionId};
+use crate::model::time::MonoUs;
 use crate::port::Durability;
-use crate::time::MonoUs;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork, Job, JobId};
+use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -55,7 +56,7 @@ struct Kept {
 
 /// Who waits for a hint to be kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum KeepFor {
+pub(crate) enum KeepFor {
     /// Nobody: what can't be kept is dropped.
     Nobody,
     /// A write of this node, which stands in for the owner.
@@ -110,7 +111,7 @@ enum Counted {
 
 /// All hints of this node.
 #[derive(Debug, Default)]
-pub(super) struct Hints {
+pub(crate) struct Hints {
     debts: BTreeMap<NodeId, Debt>,
     bytes: u64,
     counted: Counted,
@@ -132,7 +133,7 @@ impl Hints {
     }
 
     /// Work that the store has not answered.
-    pub(super) fn jobs(&self) -> usize {
+    pub(crate) fn jobs(&self) -> usize {
         self.jobs.len()
     }
 
@@ -157,7 +158,7 @@ impl Node {
         core::mem::take(&mut self.hints.needs_sync)
     }
 
-    /// Bounded by [`crate::limits::Limits::needs_sync_max`].
+    /// Bounded by [`crate::model::limits::Limits::needs_sync_max`].
     fn note_needs_sync(&mut self, place: (NodeId, PartitionId, Epoch)) {
         let NeedsSync { places, everything } = &mut self.hints.needs_sync;
         if places.len() < self.limits.needs_sync_max || places.contains(&place) {
@@ -179,7 +180,7 @@ impl Node {
     }
 
     /// A write is over: whoever does not hold it and would take it is owed a hint.
-    pub(super) fn owe(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
+    pub(crate) fn owe(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         // Without an ack the version may be nowhere, and the client was told so, unless it was told that nobody knows.
         let unacked = op.holders() == 0 && after != After::Deadline;
@@ -204,7 +205,7 @@ impl Node {
     }
 
     /// Keeps a hint, if there is room.
-    pub(super) fn keep_hint(
+    pub(crate) fn keep_hint(
         &mut self,
         step: &mut Step<'_>,
         hint: Hint,
@@ -255,7 +256,7 @@ impl Node {
     }
 
     /// Work on the hints is done.
-    pub(super) fn hinted(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
+    pub(crate) fn hinted(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
         let Some(whose) = self.hints.jobs.remove(&job) else { return };
         match (whose, outcome) {
             (For::Count, HintOutcome::Counted(counts)) => self.hints_counted(step, counts),
@@ -306,7 +307,7 @@ impl Node {
     }
 
     /// The roster is known, or changed: hints of nodes that left are removed, once those of them that counted are paid.
-    pub(super) fn hints_of_members(&mut self, step: &mut Step<'_>) {
+    pub(crate) fn hints_of_members(&mut self, step: &mut Step<'_>) {
         if self.hints.counted == Counted::No {
             self.hints.counted = Counted::Asked;
             self.hint_job(step, For::Count, HintWork::Count);
@@ -337,7 +338,7 @@ impl Node {
 
     /// Nothing is on its way, and nothing is owed.
     #[cfg(test)]
-    pub(super) fn owes_nothing(&self) -> bool {
+    pub(crate) fn owes_nothing(&self) -> bool {
         let Hints { debts, bytes, jobs, tags, .. } = &self.hints;
         *bytes == 0 && jobs.is_empty() && tags.is_empty() && debts.values().all(|d| d.owed.count == 0)
     }

@@ -1,9 +1,9 @@
 //! Tracks this node's unfinished disk jobs, and passes the outcome of each to the part of the node that started it.
 
 use super::{Node, Step};
-use crate::id::NodeId;
-use crate::job::{Done, JobId, Outcome};
-use crate::message::{Message, Tag};
+use crate::model::id::NodeId;
+use crate::protocol::job::{Done, JobId, Outcome};
+use crate::protocol::message::{Message, Tag};
 use alloc::collections::BTreeMap;
 
 /// Only values above this size count towards the memory limit of jobs. The number of jobs bounds the smaller ones.
@@ -11,7 +11,7 @@ const LARGE_BYTES: usize = 4 << 10;
 
 /// The part of the node that waits for a disk job. Hinted handoff tracks its own jobs, within a limit of its own.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum JobFor {
+pub(crate) enum JobFor {
     /// An operation that this node coordinates, or a read repair.
     Own(Tag),
     /// A request of another coordinator.
@@ -37,7 +37,7 @@ impl JobFor {
 
 /// The unfinished disk jobs of a node.
 #[derive(Debug, Default)]
-pub(super) struct Jobs {
+pub(crate) struct Jobs {
     running: BTreeMap<JobId, JobFor>,
     in_background: usize,
     /// The value size of each write above [`LARGE_BYTES`].
@@ -46,13 +46,13 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    pub(super) fn insert(&mut self, job: JobId, whose: JobFor) {
+    pub(crate) fn insert(&mut self, job: JobId, whose: JobFor) {
         self.in_background += usize::from(whose.is_background());
         self.running.insert(job, whose);
     }
 
     /// Counts the value of a write towards [`Self::large_bytes`] until the job ends.
-    pub(super) fn note_value(&mut self, job: JobId, bytes: usize) {
+    pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.large_bytes += bytes;
             self.large.insert(job, bytes);
@@ -66,34 +66,34 @@ impl Jobs {
         Some(whose)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.running.len()
     }
 
     /// The number of jobs for which a client waits, on this node or on another one.
-    pub(super) fn for_clients(&self) -> usize {
+    pub(crate) fn for_clients(&self) -> usize {
         self.running.len() - self.in_background
     }
 
-    pub(super) const fn large_bytes(&self) -> usize {
+    pub(crate) const fn large_bytes(&self) -> usize {
         self.large_bytes
     }
 
     /// The unfinished job that was started first.
-    pub(super) fn oldest(&self) -> Option<JobId> {
+    pub(crate) fn oldest(&self) -> Option<JobId> {
         self.running.first_key_value().map(|(job, _)| *job)
     }
 }
 
 impl Node {
     /// Registers a new disk job, and returns its id.
-    pub(super) fn job(&mut self, whose: JobFor) -> JobId {
+    pub(crate) fn job(&mut self, whose: JobFor) -> JobId {
         let job = self.serial.job();
         self.jobs.insert(job, whose);
         job
     }
 
-    pub(super) fn job_done(&mut self, step: &mut Step<'_>, Done { job, outcome, changed, damaged }: Done) {
+    pub(crate) fn job_done(&mut self, step: &mut Step<'_>, Done { job, outcome, changed, damaged }: Done) {
         if let Some(key) = damaged {
             self.scrub_met(step, &key);
         }

@@ -10,71 +10,53 @@
 //! Background activities: `scrub` reads the disk to find damaged records, `anti_entropy` compares partitions with their
 //! other owners, `tombstone_gc` removes tombstones. Each lists in one place what it has to do and when: see `agenda`.
 
-mod agenda;
-mod anti_entropy;
-mod budget;
-mod check;
-mod clocks;
-mod context;
-mod dispatch;
-mod figures;
-mod forward;
-mod guest;
-mod hints;
-mod jobs;
-mod linger;
-mod list;
-mod moves;
-mod operations;
-mod own;
-mod peers;
-mod read;
-mod recall;
-mod repair;
-mod scrub;
 mod serial;
-mod sloppy;
+mod stats;
+mod peers;
+mod clocks;
+mod jobs;
 mod table;
+mod owner;
+mod requests;
+mod hints;
+mod background;
+#[cfg(test)]
+mod test_cluster;
 #[cfg(test)]
 mod tests;
-mod tombstone_gc;
-#[cfg(test)]
-mod town;
-mod watch;
-mod write;
 
-use crate::batch::BatchOp;
 use crate::cluster::State;
-use crate::event::{Effect, Input, Ticket};
-use crate::get::ReadOp;
-use crate::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
-use crate::latency::Latencies;
-use crate::limits::Limits;
-use crate::list::ListOp;
-use crate::member::{GossipSettings, Membership};
-use crate::message::{Message, Tag};
+use crate::cluster::gossip::{GossipSettings, Membership};
+use crate::coordinator::batch::BatchOp;
+use crate::coordinator::get::ReadOp;
+use crate::coordinator::latency::Latencies;
+use crate::coordinator::list::ListOp;
+use crate::coordinator::put::WriteOp;
+use crate::coordinator::retry::{Handed, Memory, RequestId};
+use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::limits::Limits;
+use crate::model::time::{Clock, Hlc, MonoUs, Now};
 use crate::port::Resolve;
-use crate::put::WriteOp;
-use crate::request::Request;
-use crate::retry::{Handed, Memory, RequestId};
-use crate::time::{Clock, Hlc, MonoUs, Now};
+use crate::protocol::event::{Effect, Input, Ticket};
+use crate::protocol::message::{Message, Tag};
+use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-pub use anti_entropy::SyncFigures;
-pub use figures::{Figures, HintDropped, Load};
-use guest::GuestOp;
+pub use background::anti_entropy::SyncFigures;
+pub use background::scrub::{DiskFault, FaultKind, ScrubFigures};
+pub use background::tombstone_gc::{Sealing, Undrained};
 use hints::Hints;
 pub use hints::NeedsSync;
 use jobs::{JobFor, Jobs};
 use peers::Peer;
-use recall::{Claims, RecallOp};
-pub use repair::Cause;
-use repair::Repairs;
-pub use scrub::{DiskFault, FaultKind, ScrubFigures};
+use requests::dedup::{Claims, RecallOp};
+use requests::plugin::GuestOp;
+pub use requests::read_repair::Cause;
+use requests::read_repair::Repairs;
 use serial::Serial;
-pub use tombstone_gc::{Sealing, Undrained};
+pub use stats::{Figures, HintDropped, Load};
 
 /// What a node is made of, besides what the world tells it later.
 #[derive(Clone, Debug)]
@@ -89,13 +71,13 @@ pub struct NodeOptions {
     pub gossip: GossipSettings,
     /// Seed of all randomness.
     pub seed: u64,
-    /// What [`crate::scrub::unsure`] says of its disk.
+    /// What [`crate::replica::scrub::unsure`] says of its disk.
     pub unsure: Vec<Key>,
 }
 
 /// Who waits for an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Waiter {
+pub(crate) enum Waiter {
     /// A client of this node.
     Client(Ticket),
     /// Another node, whose client asked there.
@@ -111,11 +93,11 @@ enum Waiter {
 }
 
 /// The receiver of a request's reply, and the deadline for that reply.
-type Client = (Waiter, MonoUs);
+pub(crate) type Client = (Waiter, MonoUs);
 
 /// An operation that this node coordinates.
 #[derive(Debug)]
-struct Op {
+pub(crate) struct Op {
     waiter: Waiter,
     deadline: MonoUs,
     bytes: usize,
@@ -123,14 +105,14 @@ struct Op {
 }
 
 #[derive(Debug)]
-enum Kind {
+pub(crate) enum Kind {
     Write {
         op: Box<WriteOp>,
         request: Option<RequestId>,
     },
     Read(ReadOp),
     List(Box<ListOp>),
-    Watch(Box<watch::WatchOp>),
+    Watch(Box<requests::watch::WatchOp>),
     Batch(BatchOp),
     /// For the keyspace's code, while its read is under way or the code thinks.
     Guest(GuestOp),
@@ -193,15 +175,15 @@ pub struct Node {
     repairs: Repairs,
     hints: Hints,
     figures: Figures,
-    anti_entropy: anti_entropy::AntiEntropy,
-    scrub: scrub::Scrubber,
-    moves: moves::Moves,
-    gc: tombstone_gc::TombstoneGc,
-    watches: watch::Watches,
+    anti_entropy: background::anti_entropy::AntiEntropy,
+    scrub: background::scrub::Scrubber,
+    moves: background::moves::Moves,
+    gc: background::tombstone_gc::TombstoneGc,
+    watches: requests::watch::Watches,
 }
 
 /// What a step needs besides its input: bundled so that helpers stay readable.
-struct Step<'a> {
+pub(crate) struct Step<'a> {
     now: Now,
     resolve: &'a dyn Resolve,
     out: &'a mut Vec<Effect>,
@@ -248,11 +230,11 @@ impl Node {
             repairs: Repairs::default(),
             hints: Hints::default(),
             figures: Figures::default(),
-            anti_entropy: anti_entropy::AntiEntropy::default(),
-            scrub: scrub::Scrubber::new(options.unsure),
-            moves: moves::Moves::default(),
-            gc: tombstone_gc::TombstoneGc::default(),
-            watches: watch::Watches::default(),
+            anti_entropy: background::anti_entropy::AntiEntropy::default(),
+            scrub: background::scrub::Scrubber::new(options.unsure),
+            moves: background::moves::Moves::default(),
+            gc: background::tombstone_gc::TombstoneGc::default(),
+            watches: requests::watch::Watches::default(),
         }
     }
 

@@ -1,28 +1,28 @@
 //! What this node knows of its peers, and the entry of all that they send: messages, link changes and gossip.
 
 use super::{Node, Step, Waiter};
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Incarnation, NodeId};
-use crate::member::Membership;
-use crate::message::{Message, Refused};
-use crate::request::Request;
-use crate::time::Clocks;
+use crate::cluster::gossip::Membership;
+use crate::model::id::{Incarnation, NodeId};
+use crate::model::time::Clocks;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::message::{Message, Refused};
+use crate::protocol::request::Request;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
 /// What a node knows of a peer from its frames.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Peer {
-    pub(super) linked: bool,
+pub(crate) struct Peer {
+    pub(crate) linked: bool,
     /// Its wall clock minus ours when its last frame came, milliseconds.
-    pub(super) clock_offset_ms: i64,
+    pub(crate) clock_offset_ms: i64,
     /// Our clock minus our monotonic one at that moment, milliseconds; `None`: no frame came yet.
-    pub(super) heard: Option<i64>,
+    pub(crate) heard: Option<i64>,
     /// The level that its release supports; `None`: it has not said.
-    pub(super) level: Option<u32>,
+    pub(crate) level: Option<u32>,
     /// The link broke after the peer's last frame. The peer may have restarted with another release.
-    pub(super) may_have_restarted: bool,
+    pub(crate) may_have_restarted: bool,
 }
 
 impl Node {
@@ -41,13 +41,13 @@ impl Node {
     }
 
     /// Whether a member certainly runs a release of at least this level.
-    pub(super) fn supports(&self, node: NodeId, level: u32) -> bool {
+    pub(crate) fn supports(&self, node: NodeId, level: u32) -> bool {
         let reports = |peer: &Peer| !peer.may_have_restarted && peer.level >= Some(level);
         level <= self.state.level || node == self.me || self.peers.get(&node).is_some_and(reports)
     }
 
     /// Whether a member has reported a release below this level.
-    pub(super) fn is_below(&self, node: NodeId, level: u32) -> bool {
+    pub(crate) fn is_below(&self, node: NodeId, level: u32) -> bool {
         self.level_of(node).is_some_and(|reported| reported < level)
     }
 
@@ -56,23 +56,23 @@ impl Node {
         self.membership.as_mut().map(Membership::take_changes).unwrap_or_default()
     }
 
-    pub(super) fn is_alive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.membership.as_ref().is_some_and(|m| m.is_alive(node))
     }
 
-    pub(super) fn is_linked(&self, node: NodeId) -> bool {
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|p| p.linked)
     }
 
     /// Sends where there is a link; what can't be sent is sent when the link comes up, as long as somebody waits. An
     /// answer goes out in any case: whoever asks saw our stream arrive, perhaps before we heard that it is up.
-    pub(super) fn send(&self, step: &mut Step<'_>, to: NodeId, message: Message) {
+    pub(crate) fn send(&self, step: &mut Step<'_>, to: NodeId, message: Message) {
         if self.is_linked(to) || message.is_answer() {
             step.out.push(Effect::Send { to, message });
         }
     }
 
-    pub(super) fn heard(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
+    pub(crate) fn heard(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
         // One that was declared dead may live, and know nothing of tables without it: what it holds counts for nothing.
         if !self.state.has_living(from) {
             self.figures.nonsense += 1;
@@ -107,7 +107,7 @@ impl Node {
         }
     }
 
-    pub(super) fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
+    pub(crate) fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
         let known = self.peers.entry(peer).or_default();
         known.linked = up;
         known.may_have_restarted |= !up;
@@ -123,14 +123,14 @@ impl Node {
 
     /// A peer opened a new stream to this node. Answers that it sent into the old one may be lost, so whatever waits
     /// for one asks again.
-    pub(super) fn arrived(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(crate) fn arrived(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.resend(step, peer);
         self.sync_ask_again(step, peer);
         self.scrub_ask_again(step, peer);
         self.hints_again(step, peer);
     }
 
-    pub(super) fn gossiped(&mut self, step: &mut Step<'_>, from: NodeId, incarnation: Incarnation, data: &[u8]) {
+    pub(crate) fn gossiped(&mut self, step: &mut Step<'_>, from: NodeId, incarnation: Incarnation, data: &[u8]) {
         let Some(membership) = &mut self.membership else { return };
         let mut datagrams = Vec::new();
         if let Err(dropped) = membership.datagram(step.now, from, incarnation, data, &mut datagrams) {

@@ -7,26 +7,26 @@
 
 use super::{Kind, Node, Op, Step};
 use crate::cluster::{State, TableDigest};
-use crate::error::OpError;
-use crate::get::ReadOp;
-use crate::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
-use crate::message::Tag;
-use crate::put::Seats;
-use crate::quorum::Spread;
-use crate::time::Hlc;
+use crate::coordinator::get::ReadOp;
+use crate::coordinator::put::Seats;
+use crate::coordinator::quorum::Spread;
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::time::Hlc;
+use crate::protocol::error::OpError;
+use crate::protocol::message::Tag;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// The tables of the epoch that this node is in, and of the one that it was in before.
 #[derive(Debug, Default)]
-pub(super) struct Digests {
+pub(crate) struct Digests {
     now: (Epoch, TableDigest),
     before: (Epoch, TableDigest),
 }
 
 /// What an owner makes of a coordinator's tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Compared {
+pub(crate) enum Compared {
     /// They are its own.
     Same,
     /// They are not those of now, and it was never in that epoch.
@@ -36,7 +36,7 @@ pub(super) enum Compared {
 }
 
 impl Digests {
-    pub(super) fn learn(&mut self, state: &State) {
+    pub(crate) fn learn(&mut self, state: &State) {
         if state.epoch != self.now.0 {
             self.before = self.now;
             self.now = (state.epoch, state.table_digest());
@@ -44,11 +44,11 @@ impl Digests {
     }
 
     /// Of an epoch that is taken ([`Node::takes`]) and in which this process was.
-    pub(super) fn of(&self, epoch: Epoch) -> TableDigest {
+    pub(crate) fn of(&self, epoch: Epoch) -> TableDigest {
         if epoch == self.before.0 { self.before.1 } else { self.now.1 }
     }
 
-    pub(super) fn compare(&self, epoch: Epoch, theirs: TableDigest) -> Compared {
+    pub(crate) fn compare(&self, epoch: Epoch, theirs: TableDigest) -> Compared {
         let known = [self.now, self.before].iter().any(|(known, _)| *known == epoch);
         match (theirs == self.of(epoch), known) {
             (true, _) => Compared::Same,
@@ -60,7 +60,7 @@ impl Digests {
 
 impl Node {
     /// A peer has other tables in the epoch that both are in.
-    pub(super) fn meets_fork(&mut self, peer: NodeId) {
+    pub(crate) fn meets_fork(&mut self, peer: NodeId) {
         self.figures.forks += 1;
         self.forked.insert(peer);
     }
@@ -71,14 +71,14 @@ impl Node {
     }
 
     /// A read of those who are read from now.
-    pub(super) fn read_op(&self, key: Key, (quorum, zones_min): (Option<u8>, Option<u8>)) -> Result<ReadOp, OpError> {
+    pub(crate) fn read_op(&self, key: Key, (quorum, zones_min): (Option<u8>, Option<u8>)) -> Result<ReadOp, OpError> {
         let policy = self.keyspace(key.keyspace)?.policy();
         let (owners, needed, spread) = self.readers(self.place_of(&key), (quorum, zones_min))?;
         Ok(ReadOp::new(key, owners, needed, policy).spread(spread).asked(quorum))
     }
 
     /// Who is read from now, the ones that will answer soonest first, and how many of them must answer.
-    pub(super) fn readers(
+    pub(crate) fn readers(
         &self,
         (keyspace, partition): (KeyspaceId, PartitionId),
         (quorum, zones_min): (Option<u8>, Option<u8>),
@@ -100,7 +100,7 @@ impl Node {
     }
 
     /// Asks again those who are read from now, under a new tag: answers to the question before no longer count.
-    pub(super) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
+    pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _), tells_deletes) = (op.wants(), op.begun(), op.tells_deletes());
         let floor = self.unsealed(&op.key, op.floor());
@@ -115,7 +115,7 @@ impl Node {
     }
 
     /// An owner has reached the epoch that these wait for, or this node has: they go on by the tables of now.
-    pub(super) fn go_on(&mut self, step: &mut Step<'_>, tag: Tag) {
+    pub(crate) fn go_on(&mut self, step: &mut Step<'_>, tag: Tag) {
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { .. }) => self.restamp(step, tag, Hlc::ZERO),
             Some(Kind::Read(_)) => self.reread(step, tag),
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// True when the owners of the key are others by now than those that were asked, or may have been meanwhile.
-    pub(super) fn is_outdated(&self, tag: Tag) -> bool {
+    pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
         let tables = |key: &Key| self.state.tables(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&Seats::of(tables(&op.key), None)),
@@ -140,7 +140,7 @@ impl Node {
     }
 
     /// Who shall take a write of `key` now, and who may stand in for them.
-    pub(super) fn seats(
+    pub(crate) fn seats(
         &self,
         key: &Key,
         sloppy: bool,

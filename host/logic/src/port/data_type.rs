@@ -1,8 +1,8 @@
 //! The interface to data types (CRDTs).
 
 use super::resolver::ResolverHash;
-use crate::id::Dot;
-use crate::time::Hlc;
+use crate::model::id::Dot;
+use crate::model::time::Hlc;
 use alloc::string::String;
 use bytes::Bytes;
 
@@ -37,7 +37,7 @@ pub trait DataTypes: Send + Sync {
     /// An operation on the key with this hash failed, which came from this connection ([`Request::connection`]). One
     /// client, or one key, must not stop a data type for all others.
     ///
-    /// [`Request::connection`]: crate::request::Request::connection
+    /// [`Request::connection`]: crate::protocol::request::Request::connection
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
 }
 

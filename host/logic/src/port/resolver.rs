@@ -1,6 +1,6 @@
 //! The interface to conflict resolvers, and the policy by which a keyspace resolves its conflicts.
 
-use crate::id::{Dot, Incarnation, NodeId};
+use crate::model::id::{Dot, Incarnation, NodeId};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ impl core::fmt::Debug for ResolverHash {
 pub struct Policy {
     /// The code that settles siblings; [`ResolverHash::NOBODY`]: they are kept.
     pub resolver: ResolverHash,
-    /// Writes say which versions they have seen, and supersede exactly those: see [`crate::record`].
+    /// Writes say which versions they have seen, and supersede exactly those: see [`crate::model::record`].
     pub causal: bool,
     /// What that code is.
     pub role: Role,

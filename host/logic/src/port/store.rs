@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 /// The separate key orders that one store keeps. A batch may touch several and is still all or nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
-    /// Records by [`crate::id::Key::engine_key`]. May hold large values.
+    /// Records by [`crate::model::id::Key::engine_key`]. May hold large values.
     Records,
     /// The epoch log: Raft entries and votes.
     Log,
     /// Small facts about this data directory.
     Meta,
-    /// Writes kept for other owners, by [`crate::job::HintId`].
+    /// Writes kept for other owners, by [`crate::protocol::job::HintId`].
     Hints,
     /// Sums over the records, by which owners compare what they hold: the module `digest`.
     Digests,

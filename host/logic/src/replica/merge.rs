@@ -14,23 +14,23 @@
 use super::ports::Ports;
 use super::read::{read, refusal};
 use crate::cluster::Shadows;
-use crate::context::Context;
-use crate::digest::{self, Delta};
-use crate::id::{Dot, Key, KeyspaceId, Place};
-use crate::job::WriteJob;
-use crate::message::{Refused, WriteOutcome};
-use crate::mint::Mints;
-use crate::note;
-use crate::outline::{Outline, Row};
+use crate::index::digest::{self, Delta};
+use crate::index::dots::Mints;
+use crate::index::metadata::{Outline, Row};
+use crate::index::receipt::{self, Receipt};
+use crate::index::tombstones;
+use crate::model::context::Context;
+use crate::model::id::{Dot, Key, KeyspaceId, Place};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::{
     Batch, Change, Columns, Durability, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store, Table,
     Verdict,
 };
-use crate::receipt::{self, Receipt};
-use crate::record::Record;
-use crate::shadow::{Gathering, Trial};
-use crate::time::Hlc;
-use crate::version::Version;
+use crate::protocol::job::WriteJob;
+use crate::protocol::message::{Refused, WriteOutcome};
+use crate::replica::shadow::{Gathering, Trial};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -402,8 +402,8 @@ impl Slot {
     /// How the tombstone that the record amounts to, if it does, is found again once a seal covers it. Where writers
     /// say what they have seen, tombstones stay.
     fn note(&self, key: &[u8], outline: &Outline) -> Option<Change> {
-        let tombstone = note::tombstone(&outline.rows).filter(|_| !self.policy.causal)?;
-        Place::of_engine_key(key).map(|place| note::note(place.partition, tombstone.epoch, key))
+        let tombstone = tombstones::tombstone(&outline.rows).filter(|_| !self.policy.causal)?;
+        Place::of_engine_key(key).map(|place| tombstones::note(place.partition, tombstone.epoch, key))
     }
 }
 

@@ -1,11 +1,21 @@
 //! What an owner does on its own store: merging writes, reading, hints, anti-entropy, scrub, moves and purges.
 //!
-//! These functions are the bodies of disk jobs. [`crate::job::Job::run`] calls them on a disk thread.
+//! These functions are the bodies of disk jobs. [`crate::protocol::job::Job::run`] calls them on a disk thread.
 
 mod ports;
 mod read;
+mod page;
+pub mod shadow;
 mod merge;
+pub mod hint;
+pub mod seek;
+pub mod sync;
+pub mod scrub;
+pub mod moves;
+pub mod purge;
+mod run;
 
 pub use merge::{Figures, SIBLINGS_MAX, absorb, absorb_shadowed, merge, siblings};
+pub use page::read_page;
 pub use ports::{Outlines, Ports};
 pub use read::{find, refusal, remembered};

@@ -1,11 +1,11 @@
 //! What a disk job works with: the store, its indexes, and the plugins.
 
-use crate::digest::Digests;
-use crate::message::Refused;
-use crate::mint::Mints;
-use crate::outline::Outline;
+use crate::index::digest::Digests;
+use crate::index::dots::Mints;
+use crate::index::metadata::Outline;
+use crate::model::record::Record;
 use crate::port::{DataTypes, Resolve, Store};
-use crate::record::Record;
+use crate::protocol::message::Refused;
 
 /// What an owner works with.
 #[derive(Clone, Copy)]

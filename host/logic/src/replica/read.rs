@@ -1,10 +1,10 @@
 //! Reads one record, or its digest, from this node's store.
 
 use super::ports::{Outlines, Ports};
-use crate::id::Key;
-use crate::message::{ReadOutcome, Refused, Want};
+use crate::model::id::Key;
+use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
-use crate::record::{DecodeError, Record};
+use crate::protocol::message::{ReadOutcome, Refused, Want};
 
 /// How a peer hears of a store's error.
 #[must_use]

@@ -8,7 +8,7 @@ use crate::metrics::{Metrics, Sample, SampleKind};
 use crate::plugins::Plugins;
 use crate::priority;
 use anyhow::Context as _;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_sandbox::{Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_store::{Engine, OpenError, Swapping};
 use std::fs::{self, DirBuilder, File};

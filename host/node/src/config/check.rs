@@ -4,8 +4,8 @@ use super::address::host_port;
 use super::complaint::{Complaint, in_range};
 use super::{Config, adapter};
 use crate::peer::VALUE_BYTES_MAX;
-use mks_logic::limits::Limits;
-use mks_logic::ring::PARTITION_BITS_MAX;
+use mks_logic::cluster::ring::PARTITION_BITS_MAX;
+use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
 
 /// Fjall's keys end at 64 KiB, and escaping can double the partition key.

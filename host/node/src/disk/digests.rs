@@ -1,7 +1,7 @@
 //! The digest table, shared between the disk threads.
 
-use mks_logic::digest::{DigestTable, HoldsDigests};
-use mks_logic::id::KeyspaceId;
+use mks_logic::index::digest::{DigestTable, HoldsDigests};
+use mks_logic::model::id::KeyspaceId;
 use std::sync::{Mutex, PoisonError};
 
 /// [`DigestTable`], shared between the threads. The lock is never held across a disk access.

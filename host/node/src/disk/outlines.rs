@@ -1,8 +1,8 @@
 //! The cache of outlines, shared between the threads.
 
-use mks_logic::message::Refused;
-use mks_logic::outline::{Fingerprint, Outline, OutlineTable};
-use mks_logic::record::Record;
+use mks_logic::index::metadata::{Fingerprint, Outline, OutlineTable};
+use mks_logic::model::record::Record;
+use mks_logic::protocol::message::Refused;
 use mks_logic::replica::Outlines;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
@@ -125,9 +125,9 @@ fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::{Dot, Epoch, Incarnation, NodeId};
-    use mks_logic::time::Hlc;
-    use mks_logic::version::Version;
+    use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::Version;
 
     fn record(counter: u64) -> Record {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter };

@@ -2,7 +2,7 @@
 
 use super::parts::{DiskParts, total_if_doubled};
 use crate::priority;
-use mks_logic::job::{Done, Job, Outcome, Told};
+use mks_logic::protocol::job::{Done, Job, Outcome, Told};
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, PoisonError};
@@ -20,7 +20,7 @@ pub(super) const fn is_point_read(job: &Job) -> bool {
     matches!(job, Job::Read(_))
 }
 
-/// Serves [`mks_logic::job::Queue::Read`] until the node stops.
+/// Serves [`mks_logic::protocol::job::Queue::Read`] until the node stops.
 pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>) {
     while let Some(mut group) = next_group(queue) {
         if let Some(page) = group.pop_if(|job| !is_point_read(job))
@@ -52,13 +52,13 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
     Some(group)
 }
 
-/// Serves [`mks_logic::job::Queue::Background`] at a lower priority until the node stops.
+/// Serves [`mks_logic::protocol::job::Queue::Background`] at a lower priority until the node stops.
 pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
     priority::step_back();
     while queue.recv().is_ok_and(|job| parts.run(job)) {}
 }
 
-/// Serves [`mks_logic::job::Queue::Plugin`] until the node stops.
+/// Serves [`mks_logic::protocol::job::Queue::Plugin`] until the node stops.
 pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
     while queue.recv().is_ok_and(|job| call_plugin(parts, job)) {}
 }

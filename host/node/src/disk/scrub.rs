@@ -1,7 +1,7 @@
 //! Logs the damage that a scrub job has found or repaired.
 
-use mks_logic::digest::key_hash;
-use mks_logic::job::{ScrubOutcome, ScrubWork};
+use mks_logic::index::digest::key_hash;
+use mks_logic::protocol::job::{ScrubOutcome, ScrubWork};
 
 pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &ScrubOutcome) {
     match (work, outcome) {

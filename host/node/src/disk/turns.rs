@@ -4,9 +4,9 @@
 //! all others wait. Here each keyspace has a budget of that thread's time: its writes are done in slices, and while
 //! other keyspaces write as well, it rests after each slice.
 
-use mks_logic::id::KeyspaceId;
-use mks_logic::job::WriteJob;
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{ResolverHash, Role};
+use mks_logic::protocol::job::WriteJob;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -140,12 +140,12 @@ pub(super) type Costs = BTreeMap<ResolverHash, Duration>;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::context::Context;
-    use mks_logic::id::{Dot, Epoch, Key};
-    use mks_logic::job::JobId;
+    use mks_logic::model::context::Context;
+    use mks_logic::model::id::{Dot, Epoch, Key};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::Version;
     use mks_logic::port::{Durability, Policy};
-    use mks_logic::time::Hlc;
-    use mks_logic::version::Version;
+    use mks_logic::protocol::job::JobId;
 
     const SLOW: (KeyspaceId, ResolverHash) = (KeyspaceId(1), ResolverHash([1; 32]));
     const PLAIN: (KeyspaceId, ResolverHash) = (KeyspaceId(2), ResolverHash([2; 32]));

@@ -3,15 +3,14 @@
 use super::parts::{DiskParts, total_if_doubled};
 use super::turns::{Costs, Turns};
 use bytes::Bytes;
-use mks_logic::hint;
-use mks_logic::id::Dot;
-use mks_logic::job::{HintJob, HintWork, Job, Outcome, WriteJob};
+use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
-use mks_logic::replica::{self, Ports};
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
+use mks_logic::protocol::job::{HintJob, HintWork, Job, Outcome, WriteJob};
+use mks_logic::replica::{self, Ports, hint};
 use std::collections::VecDeque;
 use std::mem::take;
 use std::sync::atomic::AtomicU64;

@@ -11,7 +11,7 @@ use super::wire::{Join, Process, Status, WireError, ask_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mks_logic::cluster::{Refusal, State};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};

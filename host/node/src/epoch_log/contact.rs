@@ -3,7 +3,7 @@
 
 use super::shared::Core;
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};

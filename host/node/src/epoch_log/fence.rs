@@ -3,7 +3,7 @@
 use super::interface::Fence;
 use super::shared::Core;
 use mks_logic::cluster::{Refusal, Standing, State};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 
 /// Stops the node when it has left, when its directory was opened by another process since, or when Raft can't go on.

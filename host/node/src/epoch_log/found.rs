@@ -2,7 +2,7 @@
 
 use super::wire::Join;
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 

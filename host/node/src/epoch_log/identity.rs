@@ -4,7 +4,7 @@ use super::codec::{decode, encode};
 use super::options::StartError;
 use bytes::Bytes;
 use mks_logic::cluster::{OPENINGS_MAX, Openings};
-use mks_logic::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use rand::TryRng;
 use rand::rngs::SysRng;

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, Refusal, State};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 use tokio::sync::watch;
 

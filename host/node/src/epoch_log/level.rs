@@ -6,7 +6,7 @@ use super::wire::{Release, ask_status};
 use crate::clock::wall_ms;
 use futures_util::future::join_all;
 use mks_logic::cluster::{Entry, Standing, State};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

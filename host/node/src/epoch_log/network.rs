@@ -6,7 +6,7 @@ use super::storage::{LogId, TypeConfig, Vote};
 use super::wire::{Kind, Sealed, Wire, WireError};
 use bytes::Bytes;
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{

@@ -2,7 +2,7 @@
 
 use super::wire::Wire;
 use mks_logic::cluster::Addresses;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::{ResolverHash, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;

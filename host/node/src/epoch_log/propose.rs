@@ -4,7 +4,7 @@ use super::interface::ProposeError;
 use super::shared::Core;
 use super::wire::{Kind, Propose, Proposed, WireError};
 use mks_logic::cluster::{Applied, Entry, Refusal};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::{BasicNode, RaftMetrics, ServerState};
 use std::time::Duration;

@@ -15,7 +15,7 @@ use super::{admission, level, seeds, steward};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, State, VOTERS_MAX};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::sync::{Semaphore, watch};

@@ -9,7 +9,7 @@ use super::options::Options;
 use super::storage::{TypeConfig, blocking};
 use super::wire::{Kind, Release, WireError};
 use mks_logic::cluster::{Openings, State};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
 use serde::Serialize;

@@ -11,7 +11,7 @@ use super::shared::{Core, changed};
 use crate::clock::wall_ms;
 use mks_logic::cluster::access::{AccessChange, Credential};
 use mks_logic::cluster::{ACCESS_LEVEL, Entry, Member, Standing, State, Wish};
-use mks_logic::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, NodeId};
 use openraft::{BasicNode, ChangeMembers, Membership, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -258,7 +258,7 @@ mod tests {
         let member = |zone: &&str| Member {
             directory: 1,
             opening: 1,
-            incarnation: mks_logic::id::Incarnation(1),
+            incarnation: mks_logic::model::id::Incarnation(1),
             addresses: mks_logic::cluster::Addresses::default(),
             zone: (*zone).to_owned(),
             weight: 100,

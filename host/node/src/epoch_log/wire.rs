@@ -9,7 +9,7 @@ use super::storage::TypeConfig;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, Applied, Entry, Openings, Refusal};
-use mks_logic::id::{Incarnation, NodeId};
+use mks_logic::model::id::{Incarnation, NodeId};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

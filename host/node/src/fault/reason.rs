@@ -1,8 +1,8 @@
 //! The kinds of errors: one table for gRPC, HTTP and `docs/errors.md`.
 
 use hyper::StatusCode;
-use mks_logic::error::OpError;
 use mks_logic::port::TypeError;
+use mks_logic::protocol::error::OpError;
 use tonic::Code;
 
 /// Whether a client may send a request again after an error.

@@ -1,7 +1,7 @@
 //! Where gossip finds the members. Names are looked up by tasks, away from whoever asks, again and again: behind the
 //! same name a member may come back elsewhere.
 
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;

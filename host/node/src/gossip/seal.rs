@@ -13,8 +13,8 @@
 use crate::keys::ClusterKeys;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
-use mks_logic::id::{Incarnation, NodeId};
-use mks_logic::member;
+use mks_logic::cluster::gossip;
+use mks_logic::model::id::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
@@ -39,7 +39,7 @@ const OPENING: Range<usize> = 25..41;
 const SEQUENCE: Range<usize> = 41..49;
 const HEADER: usize = NONCE.end;
 
-const _: () = assert!(HEADER + member::DATAGRAM_BYTES_MAX + TAG <= SEALED_BYTES_MAX);
+const _: () = assert!(HEADER + gossip::DATAGRAM_BYTES_MAX + TAG <= SEALED_BYTES_MAX);
 
 /// Separates gossip from every other use of the cluster key.
 const KEY_CONTEXT: &str = "my-key-store 2026-11 gossip datagrams, format 1";
@@ -376,7 +376,7 @@ mod tests {
     #[test]
     fn what_was_sealed_opens_once() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
-        for data in [&b""[..], b"hello", &[3; member::DATAGRAM_BYTES_MAX]] {
+        for data in [&b""[..], b"hello", &[3; gossip::DATAGRAM_BYTES_MAX]] {
             let datagram = seal(&sealer, 5, data);
             assert_eq!(open(&mut opener, &datagram), Ok((1, 5, data.to_vec())));
             assert_eq!(open(&mut opener, &datagram), Err(DropReason::Replayed));

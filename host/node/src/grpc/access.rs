@@ -7,7 +7,7 @@ use crate::security::Caller;
 use crate::security::bearer::{NewToken, token_id};
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
 use mks_logic::cluster::{ACCESS_LEVEL, Entry, State};
-use mks_logic::error::OpError;
+use mks_logic::protocol::error::OpError;
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::{

@@ -21,11 +21,11 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use keyspaces::keyspace_response;
 use keyspaces::named;
 use keyspaces::new_keyspace;
+use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, State, Tables};
-use mks_logic::id::{KeyspaceId, NodeId, PartitionId};
-use mks_logic::job::HintCount;
+use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
 use mks_logic::node::SyncFigures;
-use mks_logic::ring::{RING_WIDTH_MAX, Ring};
+use mks_logic::protocol::job::HintCount;
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
@@ -344,7 +344,7 @@ impl Admin for AdminService {
 fn ring(state: &State) -> Result<&Ring, Fault> {
     state.ring.as_ref().ok_or_else(|| {
         let (joined, expected) = (state.members.len() as u32, state.expect);
-        mks_logic::error::OpError::Forming { joined, expected }.into()
+        mks_logic::protocol::error::OpError::Forming { joined, expected }.into()
     })
 }
 

@@ -14,8 +14,8 @@ use crate::trace::Span;
 use crate::watch;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use mks_logic::answer::Reply;
-use mks_logic::request;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::request;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{

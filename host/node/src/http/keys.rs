@@ -20,8 +20,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use mks_logic::error::OpError;
-use mks_logic::request;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::request;
 use mks_proto::context_text;
 use mks_proto::v1::{
     DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,

@@ -1,8 +1,8 @@
 //! The closed sets of labels: a figure for each exists from the start, so that absence never means zero.
 
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::error::OpError;
 use mks_logic::port::TypeError;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 
 /// Names and values.
 pub(super) type Labels<const N: usize> = [(&'static str, &'static str); N];

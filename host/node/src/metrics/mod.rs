@@ -23,12 +23,12 @@ pub(crate) use shadows::shadow_samples;
 use crate::gossip::DropReason;
 use histogram::Histogram;
 use labels::{Labels, each};
-use mks_logic::answer::Reply;
 use mks_logic::cluster::State;
-use mks_logic::member::Dropped;
+use mks_logic::cluster::gossip::Dropped;
 use mks_logic::node::{Figures, ScrubFigures, Sealing, SyncFigures};
-use mks_logic::operation::OperationKind;
 use mks_logic::port::Store;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::operation::OperationKind;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -397,9 +397,9 @@ fn raise<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::answer::Answer;
-    use mks_logic::error::OpError;
-    use mks_logic::time::Hlc;
+    use mks_logic::model::time::Hlc;
+    use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::error::OpError;
 
     #[test]
     fn what_is_counted_is_shown() {
@@ -411,7 +411,7 @@ mod tests {
         );
         metrics.reply(
             OperationKind::Get,
-            &Ok(Answer::Found { versions: Vec::new(), context: None, latest: mks_logic::time::Hlc::ZERO }),
+            &Ok(Answer::Found { versions: Vec::new(), context: None, latest: mks_logic::model::time::Hlc::ZERO }),
             90,
         );
         metrics.reply(OperationKind::Get, &Err(OpError::NoOwner), 90);

@@ -2,9 +2,9 @@
 
 use super::{counter, gauge};
 use mks_logic::cluster::State;
-use mks_logic::id::PartitionId;
+use mks_logic::cluster::ring::Ring;
+use mks_logic::model::id::PartitionId;
 use mks_logic::node::Sealing;
-use mks_logic::ring::Ring;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

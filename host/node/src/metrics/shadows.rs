@@ -3,7 +3,7 @@
 use super::scrape::{Sample, SampleKind};
 use crate::plugins::Shadows;
 use mks_logic::cluster::State;
-use mks_logic::shadow::Figures;
+use mks_logic::replica::shadow::Figures;
 
 type Figure = (&'static str, &'static str, fn(&Figures) -> u64);
 

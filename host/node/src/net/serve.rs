@@ -15,7 +15,7 @@ use hyper::service::{Service, service_fn};
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
 use mks_tls::{Port, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 
 use super::intake::{Intake, SMALL_BYTES};
 use crate::fault::{Fault, Reason};
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::{Answer, Reply};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

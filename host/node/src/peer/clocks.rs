@@ -1,7 +1,7 @@
 //! What a frame says of its sender's clocks, also to releases that know only one of them.
 
 use mks_logic::cluster::LEVEL;
-use mks_logic::time::{Clocks, Hlc};
+use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
 /// A hybrid clock this far ahead of the wall clock still passes for it, milliseconds: half of what nodes allow by

@@ -8,14 +8,14 @@ pub(super) use list::{span_from_wire, span_to_wire};
 use super::forward;
 use bytes::Bytes;
 use mks_logic::cluster::TableDigest;
-use mks_logic::context::Context;
-use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
-use mks_logic::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use mks_logic::index::receipt::ReceiptId;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
 use mks_logic::port::Durability;
-use mks_logic::receipt::ReceiptId;
-use mks_logic::record::Record;
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
+use mks_logic::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::{self as wire, PeerKey, PeerMessage, found, written};
 
@@ -220,10 +220,10 @@ fn refused_from_wire(number: u32) -> Result<Refused, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::Dot;
-    use mks_logic::operation::Operation;
-    use mks_logic::request::Request;
-    use mks_logic::version::value_digest;
+    use mks_logic::model::id::Dot;
+    use mks_logic::model::version::value_digest;
+    use mks_logic::protocol::operation::Operation;
+    use mks_logic::protocol::request::Request;
 
     fn recalls(tag: Tag, key: &Key, version: &Version) -> [Message; 3] {
         let known = (version.dot, Record::of(version.clone()));
@@ -297,7 +297,7 @@ mod tests {
             Message::Found { tag, outcome: ReadOutcome::Digest(1) },
             Message::Found { tag, outcome: ReadOutcome::StaleEpoch { current: Epoch(9) } },
             Message::Forward { tag, request, remaining_ms: 77, incarnation: Incarnation(3) },
-            Message::Forwarded { tag, reply: Err(mks_logic::error::OpError::NoOwner) },
+            Message::Forwarded { tag, reply: Err(mks_logic::protocol::error::OpError::NoOwner) },
         ]);
         samples.extend(outcomes().map(|outcome| Message::Written { tag, outcome }));
         samples.extend(list::samples(tag));

@@ -8,9 +8,9 @@ use crate::event::Event;
 use crate::metrics::Metrics;
 use crate::trace::Parent;
 use futures_util::stream::{self, Stream};
-use mks_logic::id::NodeId;
-use mks_logic::message::Message;
-use mks_logic::page::Listed;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::message::Message;
+use mks_logic::protocol::page::Listed;
 use mks_proto::v1::{ControlRequest, Frame, PeerMessage, TracedMessage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -124,9 +124,9 @@ impl Load {
 }
 
 fn weight(message: &Message) -> usize {
-    use mks_logic::answer::Answer;
-    use mks_logic::message::{PageOutcome, ReadOutcome, WriteOutcome};
-    let value = |version: &mks_logic::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
+    use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::message::{PageOutcome, ReadOutcome, WriteOutcome};
+    let value = |version: &mks_logic::model::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
     64 + match message {
         Message::Write { version, past, .. } | Message::Keep { version, past, .. } => value(version) + past.bytes(),
         Message::Found { outcome: ReadOutcome::Record(record), .. }
@@ -252,15 +252,15 @@ mod tests {
     use super::*;
     use crate::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
     use bytes::Bytes;
-    use mks_logic::answer::Answer;
     use mks_logic::cluster::TableDigest;
-    use mks_logic::context::Context;
-    use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
-    use mks_logic::message::Tag;
+    use mks_logic::index::receipt::ReceiptId;
+    use mks_logic::model::context::Context;
+    use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::Version;
     use mks_logic::port::Durability;
-    use mks_logic::receipt::ReceiptId;
-    use mks_logic::time::Hlc;
-    use mks_logic::version::Version;
+    use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::message::Tag;
     use prost::Message as _;
 
     /// A write with the longest keys.

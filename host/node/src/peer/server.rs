@@ -12,9 +12,9 @@ use crate::trace::Parent;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::id::NodeId;
-use mks_logic::message::Tag;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
+use mks_logic::protocol::message::Tag;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, NodeReport,

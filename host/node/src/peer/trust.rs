@@ -9,7 +9,7 @@ use crate::keys::ClusterKeys;
 use crate::security::{Connection, Security};
 use blake3::Hash;
 use mks_logic::cluster::ACCESS_LEVEL;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_tls::Name;
 use std::sync::Arc;
 use tonic::Status;

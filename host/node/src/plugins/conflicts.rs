@@ -5,9 +5,9 @@
 
 use crate::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
-use mks_logic::id::KeyspaceId;
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
-use mks_logic::shadow::{Sample, Trial};
+use mks_logic::replica::shadow::{Sample, Trial};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -12,7 +12,7 @@ use super::shelf::{Local, PluginError, Plugins, Progress, built_in, named};
 use crate::clock::wall_ms;
 use crate::epoch_log::EpochLog;
 use mks_logic::cluster::{Entry, Keyspace, PAUSE_LEVEL, Plugin, REASON_BYTES_MAX, Standing, State};
-use mks_logic::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::port::ResolverHash;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -8,10 +8,10 @@ use super::conflicts::Conflicts;
 use crate::clock::wall_ms;
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Shadows as Settings, State};
-use mks_logic::id::KeyspaceId;
-use mks_logic::job::{AskJob, Question, Told};
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{DataTypes, Resolve, ResolverHash};
-use mks_logic::shadow::{Book, Called, Page, Trial};
+use mks_logic::protocol::job::{AskJob, Question, Told};
+use mks_logic::replica::shadow::{Book, Called, Page, Trial};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -181,10 +181,10 @@ mod tests {
     use super::*;
     use bytes::Bytes;
     use mks_logic::cluster::Shadow;
-    use mks_logic::id::{Dot, Incarnation, Key, NodeId};
-    use mks_logic::job::JobId;
+    use mks_logic::model::id::{Dot, Incarnation, Key, NodeId};
+    use mks_logic::model::time::Hlc;
     use mks_logic::port::{Columns, Merged, NewState, ResolveError, Siblings, TypeError, Verdict};
-    use mks_logic::time::Hlc;
+    use mks_logic::protocol::job::JobId;
     use std::sync::atomic::{AtomicBool, AtomicU64};
 
     const KEYSPACE: KeyspaceId = KeyspaceId(1);
@@ -254,7 +254,7 @@ mod tests {
         shadows.offer_read(&shadows.settings.load(), &job, &Told::Merge(Ok(merged)));
     }
 
-    fn figures(shadows: &Shadows) -> mks_logic::shadow::Figures {
+    fn figures(shadows: &Shadows) -> mks_logic::replica::shadow::Figures {
         shadows.page(KEYSPACE).unwrap().figures
     }
 
@@ -271,7 +271,7 @@ mod tests {
         let candidate = Arc::new(Candidate::default());
         let shadows = shadows(&candidate);
         read(&shadows, CANDIDATE, Merged::Kept(vec![1]));
-        assert_eq!(figures(&shadows), mks_logic::shadow::Figures::default(), "the resolver has changed");
+        assert_eq!(figures(&shadows), mks_logic::replica::shadow::Figures::default(), "the resolver has changed");
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         until(|| candidate.asked.load(Relaxed) == 1);
         (0..TRIALS_MAX + 3).for_each(|_| read(&shadows, ACTIVE, Merged::Kept(vec![0])));

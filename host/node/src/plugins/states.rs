@@ -1,10 +1,10 @@
 //! Tries another version of a data type on stored values, before a keyspace gets it.
 
 use super::shelf::Plugins;
-use mks_logic::id::{Key, KeyspaceId, PartitionId};
+use mks_logic::model::id::{Key, KeyspaceId, PartitionId};
+use mks_logic::model::record::Record;
 use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
-use mks_logic::record::Record;
-use mks_logic::skip::sample;
+use mks_logic::replica::seek::sample;
 use std::time::{Duration, Instant};
 
 /// Values that are tried, ...

@@ -9,7 +9,7 @@ use super::settings::Settings;
 use super::{Security, lock};
 use crate::clock::wall_ms;
 use file::Rotating;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use serde::Serialize;
 use std::io::{self, Write as _};
 use std::net::IpAddr;

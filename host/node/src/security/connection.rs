@@ -6,7 +6,7 @@ use super::settings::setting_of;
 use super::{Security, lock, random};
 use crate::clock::wall_ms;
 use crate::fault::{Fault, Reason};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_tls::{Certificate, Port, Stream};
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;

@@ -33,7 +33,7 @@ use bearer::Signer;
 use connection::PlainClients;
 use files::Blocked;
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_tls::{KeyId, NodeTls};
 use passwords::Passwords;
 use rand::TryRng as _;

@@ -12,8 +12,8 @@ use crate::clock::wall_ms;
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::access::{Credential, Mode, Right, Rights};
 use mks_logic::cluster::{NAME_BYTES_MAX, State};
-use mks_logic::error::OpError;
-use mks_logic::operation::OperationKind;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::operation::OperationKind;
 use std::sync::atomic::Ordering;
 
 /// An operation on a keyspace: its name in the audit log, and the right that it needs.

@@ -1,6 +1,6 @@
 //! The sections `[tls]`, `[security]` and `[audit]` of the configuration.
 
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_tls::{Identity, NodeTls, Port};
 use serde::Deserialize;
 use std::path::PathBuf;

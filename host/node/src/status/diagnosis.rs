@@ -7,7 +7,7 @@ use crate::metrics::resident_bytes;
 use crate::warning::{Code, SHOW_LOG, Scope, Warning};
 use futures_util::stream::{FuturesOrdered, StreamExt as _};
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_proto::v1::{DiagnoseResponse, Finding, NodeReport, Severity};
 use std::cmp::Reverse;
 use std::mem::take;

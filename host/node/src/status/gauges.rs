@@ -5,9 +5,9 @@ use super::warnings;
 use crate::handle::Handle;
 use crate::metrics::{Sample, SampleKind, plain};
 use crate::warning::{Code, severity_word};
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{Standing, State};
-use mks_logic::id::NodeId;
-use mks_logic::ring::RING_WIDTH_MAX;
+use mks_logic::model::id::NodeId;
 
 const STANDINGS: [(Standing, &str); 4] =
     [(Standing::Joining, "joining"), (Standing::Up, "up"), (Standing::Leaving, "leaving"), (Standing::Dead, "dead")];

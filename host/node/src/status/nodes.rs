@@ -4,7 +4,7 @@ use crate::handle::Handle;
 use crate::view::PeerView;
 use crate::warning::{Code, SHOW_LOG, Warning};
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 
 /// Shows whether NTP keeps the clock right.
 pub(super) const SHOW_CLOCK: &str = "timedatectl status";

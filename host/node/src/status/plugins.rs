@@ -4,7 +4,7 @@ use crate::handle::Handle;
 use crate::plugins::Local;
 use crate::warning::{Code, Warning, quoted};
 use mks_logic::cluster::{Keyspace, Quarantine, State};
-use mks_logic::id::Key;
+use mks_logic::model::id::Key;
 use mks_logic::port::Role;
 
 /// Keys on which owners do not agree that are named at most.

@@ -3,7 +3,7 @@
 use crate::handle::Handle;
 use crate::warning::{Code, Warning};
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keyspaces that a warning names at most.

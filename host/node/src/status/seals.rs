@@ -4,7 +4,7 @@ use super::waits::named;
 use crate::handle::Handle;
 use crate::warning::{Code, Warning};
 use mks_logic::cluster::{Awaited, State};
-use mks_logic::id::{Epoch, NodeId};
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 

@@ -2,10 +2,10 @@
 
 use crate::handle::Handle;
 use crate::warning::{Code, Warning};
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{Change, Copies, Member, Standing, State};
-use mks_logic::id::{KeyspaceId, NodeId};
-use mks_logic::moves::{MoveError, Phase, Way};
-use mks_logic::ring::RING_WIDTH_MAX;
+use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::replica::moves::{MoveError, Phase, Way};
 use std::collections::BTreeMap;
 
 /// Partitions of this node that are named when they don't go on; the others seldom have another reason.
@@ -110,7 +110,7 @@ pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
 
 /// Why a member owns nothing, or is still there.
 fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
-    let owned = |ring: &mks_logic::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
+    let owned = |ring: &mks_logic::cluster::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
     let now = state.ring.as_ref().is_some_and(owned);
     let next = state.change.as_ref().is_some_and(|change| owned(&change.next));
     if now {

@@ -4,10 +4,10 @@
 //! that answers it.
 
 use super::{Parent, Span, Tracer};
-use mks_logic::event::{Effect, Input, Ticket};
-use mks_logic::id::NodeId;
-use mks_logic::job::{Job, JobId};
-use mks_logic::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::event::{Effect, Input, Ticket};
+use mks_logic::protocol::job::{Job, JobId};
+use mks_logic::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use opentelemetry::trace::SpanKind;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks::epoch_log::{EpochLog, Kind, Options, RaftLog, ServeError, StartError, Wire, WireError};
 use mks_logic::cluster::{Addresses, Standing};
-use mks_logic::id::{Incarnation, NodeId};
+use mks_logic::model::id::{Incarnation, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;

@@ -1,7 +1,7 @@
 use super::net::{Cluster, memory, wait};
 use bytes::Bytes;
 use mks::epoch_log::{Kind, ServeError, StartError};
-use mks_logic::id::{Incarnation, NodeId};
+use mks_logic::model::id::{Incarnation, NodeId};
 use std::time::Duration;
 
 /// First byte of every message: without it nothing behind it is looked at.

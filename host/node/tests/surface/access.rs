@@ -6,7 +6,7 @@ use super::session::{Client, get, put};
 use mks::security::bearer::Signer;
 use mks::security::settings::{Audit, Settings};
 use mks_logic::cluster::ACCESS_LEVEL;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::session_operation::Operation;

@@ -3,8 +3,8 @@
 use super::fake::{FakeNode, PARTITION_BITS, key};
 use mks::epoch_log::EpochLog;
 use mks_logic::cluster::{Addresses, Entry, Member, Openings, Standing};
-use mks_logic::id::{Incarnation, NodeId, PartitionId};
-use mks_logic::moves::{MoveError, Moving, Phase, Way};
+use mks_logic::model::id::{Incarnation, NodeId, PartitionId};
+use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
 use mks_proto::detail_of;
 use mks_proto::v1::{
     AcceptNode, AlterKeyspaceRequest, ChangeMembersRequest, CreateKeyspaceRequest, Durability, EpochsRequest, Key,

@@ -4,8 +4,8 @@ use super::fake::{CARTS, FakeNode, context};
 use super::http::{ask, ask_with};
 use bytes::Bytes;
 use mks::metrics::Surface;
-use mks_logic::context::Context;
-use mks_logic::id::KeyspaceId;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::KeyspaceId;
 use mks_proto::context_text;
 use mks_proto::detail_of;
 use mks_proto::v1::session_operation::Operation;
@@ -36,8 +36,11 @@ fn reason(status: &Status) -> (Code, String) {
 
 /// What the pump is told that a client knows.
 fn known(partition_key: &'static str, upto: u64) -> Option<Context> {
-    let key =
-        mks_logic::id::Key { keyspace: KeyspaceId(3), partition_key: partition_key.into(), sort_key: Bytes::new() };
+    let key = mks_logic::model::id::Key {
+        keyspace: KeyspaceId(3),
+        partition_key: partition_key.into(),
+        sort_key: Bytes::new(),
+    };
     context(&key, upto)
 }
 

@@ -4,9 +4,9 @@ use super::access::Guarded;
 use super::fake::FakeNode;
 use super::http::{ask, ask_with};
 use mks_logic::cluster::Shadow;
-use mks_logic::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
-use mks_logic::shadow::Trial;
+use mks_logic::replica::shadow::Trial;
 use serde_json::json;
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
 use mks::handle::Reports;
 use mks::warning::Code;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::{
     self, Batch, DiskSpace, Durability, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table, Visit,
 };

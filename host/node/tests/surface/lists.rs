@@ -2,7 +2,7 @@
 
 use super::fake::{CARTS, FakeNode};
 use super::http::{ask, ask_with};
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
 use mks_proto::detail_of;
 use mks_proto::v1::{Item, Key, PutRequest, RangeRequest, ScanRequest, Scope, Show, WatchRequest};
 use std::collections::BTreeSet;

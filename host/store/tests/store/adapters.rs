@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mks_logic::port::{
     Adapt, AdaptError, Change, Durability, Read, Rows, Store, StoreError, Table, UNREADABLE, Unpacked,
 };
-use mks_logic::scrub::QUARANTINE;
+use mks_logic::replica::scrub::QUARANTINE;
 use mks_store::conformance::{self, contents};
 use mks_store::{Adapters, BUILT, Engine, OpenError, Stack, open, open_watched, stack_of};
 use std::cell::RefCell;

@@ -13,8 +13,8 @@ mod upgrade;
 
 use crate::engines::lacks_rocksdb;
 use answers::{Answer, said};
+use mks_logic::model::record::Record;
 use mks_logic::port::Table;
-use mks_logic::record::Record;
 use mks_store::Options;
 use mks_tests_cluster::{Cluster, Node, NodeSetup, metric_sum, mks_at, run};
 use std::fs;

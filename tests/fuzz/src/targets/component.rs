@@ -1,6 +1,6 @@
 //! Fuzzes the loading of WebAssembly components. A component is refused, or runs within its limits.
 
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::port::{Columns, Resolve, Verdict};
 use mks_sandbox::{AdapterSource, Sandbox, SandboxOptions};
 use std::sync::Arc;

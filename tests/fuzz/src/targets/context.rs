@@ -3,8 +3,8 @@
 
 use super::past;
 use bytes::Bytes;
-use mks_logic::context::Context;
-use mks_logic::id::{Dot, Incarnation, NodeId};
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Dot, Incarnation, NodeId};
 
 pub fn run(input: &[u8]) {
     let Some((&split, body)) = input.split_first() else { return };

@@ -1,10 +1,10 @@
 //! Fuzzes the epoch log: its RPCs, entries and snapshots. A refused entry changes nothing, and no query panics on a
 //! decoded state.
 
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{Entry, Keyspace, State, Wish};
-use mks_logic::id::{NodeId, PartitionId};
+use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::port::{Durability, ResolverHash, Role};
-use mks_logic::ring::RING_WIDTH_MAX;
 use mks_tests_sim::log::{form, open};
 use std::sync::LazyLock;
 

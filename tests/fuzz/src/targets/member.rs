@@ -3,9 +3,9 @@
 
 use super::{parts, story};
 use mks_logic::cluster::Member;
-use mks_logic::id::{Incarnation, NodeId};
-use mks_logic::member::{DATAGRAM_BYTES_MAX, Datagrams, GossipSettings, Membership};
-use mks_logic::time::Now;
+use mks_logic::cluster::gossip::{DATAGRAM_BYTES_MAX, Datagrams, GossipSettings, Membership};
+use mks_logic::model::id::{Incarnation, NodeId};
+use mks_logic::model::time::Now;
 use mks_tests_sim::log::form;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

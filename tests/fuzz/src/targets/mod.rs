@@ -23,13 +23,13 @@ pub mod stored;
 pub mod token;
 
 use bytes::Bytes;
-use mks_logic::context::Context;
-use mks_logic::id::{Dot, Epoch, Incarnation, NodeId};
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::{Version, value_digest};
 #[cfg(feature = "node")]
-use mks_logic::operation::Operation;
-use mks_logic::request::Request;
-use mks_logic::time::Hlc;
-use mks_logic::version::{Version, value_digest};
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::request::Request;
 
 /// Splits an input into a script of steps. Each step is an opcode byte and a payload.
 ///

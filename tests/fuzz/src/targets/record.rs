@@ -3,8 +3,8 @@
 
 use super::{past, version};
 use bytes::Bytes;
-use mks_logic::outline::Outline;
-use mks_logic::record::{FORMAT, FORMAT_WITH_PAST, Record};
+use mks_logic::index::metadata::Outline;
+use mks_logic::model::record::{FORMAT, FORMAT_WITH_PAST, Record};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub fn run(input: &[u8]) {

@@ -3,7 +3,7 @@
 
 use mks::gossip::DropReason;
 use mks::gossip::seal::{Opener, SEALED_BYTES_MAX, Sealer};
-use mks_logic::id::{Incarnation, NodeId};
+use mks_logic::model::id::{Incarnation, NodeId};
 
 const KEY: [u8; 32] = [7; 32];
 const CLUSTER: u128 = 0xC0FFEE << 64;

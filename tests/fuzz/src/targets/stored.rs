@@ -2,11 +2,11 @@
 
 use super::{past, version};
 use bytes::Bytes;
-use mks_logic::digest::{Age, Delta, DigestTable, Range};
-use mks_logic::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
-use mks_logic::job::{Hint, HintId};
+use mks_logic::index::digest::{Age, Delta, DigestTable, Range};
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{Change, Durability, Read, Store, Table};
-use mks_logic::time::Hlc;
+use mks_logic::protocol::job::{Hint, HintId};
 use mks_tests_sim::disk::Disk;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

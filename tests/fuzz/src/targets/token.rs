@@ -6,8 +6,8 @@ use bytes::Bytes;
 use mks::security::bearer::{Authorization, Signer};
 use mks::token::Tokens;
 use mks_logic::cluster::State;
-use mks_logic::context::Context;
-use mks_logic::id::{Key, KeyspaceId};
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Key, KeyspaceId};
 use mks_proto::context_text::{from_text, to_text};
 use std::sync::LazyLock;
 

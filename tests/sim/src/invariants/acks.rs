@@ -6,8 +6,8 @@ use super::{Invariant, Replied, Verdict, stands};
 use crate::log::PARTITION_BITS;
 use crate::machine::Machine;
 use crate::site::Site;
-use mks_logic::answer::Answer;
 use mks_logic::port::Durability;
+use mks_logic::protocol::answer::Answer;
 
 #[derive(Debug, Default)]
 pub(super) struct Acks;

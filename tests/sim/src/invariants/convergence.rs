@@ -7,7 +7,7 @@ use super::{Invariant, Verdict};
 use crate::fault::{Fault, FaultSet};
 use crate::log::PARTITION_BITS;
 use crate::site::{Phase, Site};
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
 
 /// Faults after which anti-entropy alone could make owners equal.
 const BEYOND_HINTS: [Fault; 14] = [

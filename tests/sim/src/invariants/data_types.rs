@@ -10,10 +10,10 @@
 use super::{Invariant, Verdict};
 use crate::history::{Act, At, Event};
 use crate::site::Site;
-use mks_logic::event::Effect;
-use mks_logic::id::NodeId;
-use mks_logic::job::{Deed, Job};
+use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
+use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::{Deed, Job};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]

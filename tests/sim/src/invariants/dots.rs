@@ -3,10 +3,10 @@
 
 use super::{Invariant, Verdict, carried};
 use crate::site::Site;
-use mks_logic::event::Effect;
-use mks_logic::id::{Dot, Key, NodeId};
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
+use mks_logic::model::id::{Dot, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::event::Effect;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

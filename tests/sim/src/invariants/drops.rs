@@ -4,10 +4,10 @@ use super::{Invariant, Verdict};
 use crate::fault::Fault;
 use crate::machine::Machine;
 use crate::site::{Phase, Site};
-use mks_logic::digest::Digests as _;
-use mks_logic::id::{Key, KeyspaceId};
-use mks_logic::job::{Hint, HintId};
+use mks_logic::index::digest::Digests as _;
+use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::port::{Read as _, Table};
+use mks_logic::protocol::job::{Hint, HintId};
 use std::ops::ControlFlow;
 
 #[derive(Debug, Default)]

@@ -4,10 +4,10 @@
 use super::{Invariant, Verdict, carried};
 use crate::site::Site;
 use mks_logic::cluster::State;
-use mks_logic::event::Effect;
-use mks_logic::id::{Dot, Epoch, Key, NodeId};
-use mks_logic::job::Job;
-use mks_logic::time::Hlc;
+use mks_logic::model::id::{Dot, Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::Job;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use super::{Invariant, Verdict};
 use crate::site::Site;
-use mks_logic::event::Effect;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::event::Effect;
 
 #[derive(Debug, Default)]
 pub(super) struct Forks;

@@ -3,8 +3,8 @@
 
 use super::{Invariant, Verdict};
 use crate::site::Site;
-use mks_logic::event::Effect;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::event::Effect;
 
 /// What the other faults of clocks may add up to, milliseconds.
 const USUAL_MS: u64 = 60_000;

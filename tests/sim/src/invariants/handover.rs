@@ -4,12 +4,12 @@
 use super::{Invariant, Replied, Verdict, stands};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::answer::Answer;
-use mks_logic::context::Context;
-use mks_logic::id::NodeId;
-use mks_logic::limits::Limits;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::limits::Limits;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
-use mks_logic::time::Hlc;
+use mks_logic::protocol::answer::Answer;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {

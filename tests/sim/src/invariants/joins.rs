@@ -10,9 +10,9 @@ use crate::fault::Fault;
 use crate::history::{Act, At, Event};
 use crate::log::PARTITION_BITS;
 use crate::site::{Phase, Site};
-use mks_logic::id::Key;
-use mks_logic::limits::Limits;
-use mks_logic::record::Record;
+use mks_logic::model::id::Key;
+use mks_logic::model::limits::Limits;
+use mks_logic::model::record::Record;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use super::{Invariant, Verdict};
 use crate::site::Site;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 
 #[derive(Debug, Default)]
 pub(super) struct Levels;

@@ -3,9 +3,9 @@
 
 use super::{Invariant, Replied, Verdict};
 use crate::site::{Phase, Site};
-use mks_logic::error::OpError;
-use mks_logic::limits::Limits;
-use mks_logic::message::Refused;
+use mks_logic::model::limits::Limits;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::message::Refused;
 
 #[derive(Debug, Default)]
 pub(super) struct Liveness;

@@ -5,8 +5,8 @@
 use super::{Invariant, Replied, Verdict};
 use crate::history::Act;
 use crate::site::{Phase, Site};
-use mks_logic::answer::Answer;
-use mks_logic::limits::Limits;
+use mks_logic::model::limits::Limits;
+use mks_logic::protocol::answer::Answer;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

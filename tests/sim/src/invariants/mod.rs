@@ -35,16 +35,16 @@ mod watched;
 use crate::clients::Asked;
 use crate::sessions::SessionRead;
 use crate::site::Site;
-use mks_logic::answer::Reply;
-use mks_logic::context::Context;
-use mks_logic::event::{Effect, Input};
-use mks_logic::id::{Key, NodeId};
-use mks_logic::job::{Job, WriteJob};
-use mks_logic::message::Message;
-use mks_logic::record::Record;
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
-use mks_logic::watch::Polled;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::event::{Effect, Input};
+use mks_logic::protocol::job::{Job, WriteJob};
+use mks_logic::protocol::message::Message;
+use mks_logic::protocol::watch::Polled;
 
 /// `Err`: what was seen that must not be.
 pub type Verdict = Result<(), String>;

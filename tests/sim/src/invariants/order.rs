@@ -10,12 +10,12 @@ use crate::clients::{number, parts};
 use crate::fault::Fault;
 use crate::history::Act;
 use crate::site::Site;
-use mks_logic::event::{Effect, Input};
-use mks_logic::id::{Epoch, Key, NodeId};
-use mks_logic::job::{Done, Job, JobId, Outcome};
-use mks_logic::message::{Message, Tag, WriteOutcome};
-use mks_logic::time::Hlc;
-use mks_logic::version::Version;
+use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::event::{Effect, Input};
+use mks_logic::protocol::job::{Done, Job, JobId, Outcome};
+use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A coordinating process, the position of the key, and the value, which is written once.

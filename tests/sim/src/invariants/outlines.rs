@@ -3,8 +3,8 @@
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::id::{Key, NodeId};
-use mks_logic::job::WriteJob;
+use mks_logic::model::id::{Key, NodeId};
+use mks_logic::protocol::job::WriteJob;
 
 #[derive(Debug, Default)]
 pub(super) struct Outlines;

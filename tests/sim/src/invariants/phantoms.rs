@@ -4,7 +4,7 @@ use super::{Invariant, Replied, Verdict};
 use crate::clients::numbers;
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::answer::Answer;
+use mks_logic::protocol::answer::Answer;
 
 #[derive(Debug, Default)]
 pub(super) struct Phantoms;

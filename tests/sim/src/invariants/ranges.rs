@@ -3,8 +3,8 @@
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::answer::Answer;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::operation::Operation;
 
 #[derive(Debug, Default)]
 pub(super) struct Ranges;

@@ -4,9 +4,9 @@
 use super::{Invariant, Verdict};
 use crate::drops::{NAME, is_trial};
 use crate::site::{Phase, Site};
-use mks_logic::event::{Effect, Input, Ticket};
-use mks_logic::id::{KeyspaceId, NodeId};
-use mks_logic::operation::Operation;
+use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::protocol::event::{Effect, Input, Ticket};
+use mks_logic::protocol::operation::Operation;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

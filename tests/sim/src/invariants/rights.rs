@@ -8,7 +8,7 @@ use crate::fault::Fault;
 use crate::site::Site;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, Credential, Right};
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
 /// A right, a keyspace, and the grants of the run that cover them.

@@ -5,12 +5,12 @@ use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::machine::Machine;
 use crate::site::Site;
-use mks_logic::id::NodeId;
-use mks_logic::job::WriteJob;
-use mks_logic::note::tombstone;
-use mks_logic::outline::Outline;
-use mks_logic::record::Record;
-use mks_logic::time::Hlc;
+use mks_logic::index::metadata::Outline;
+use mks_logic::index::tombstones::tombstone;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::job::WriteJob;
 
 #[derive(Debug, Default)]
 pub(super) struct Seals;

@@ -4,8 +4,8 @@ use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::sessions::SessionRead;
 use crate::site::Site;
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::error::OpError;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 
 #[derive(Debug, Default)]
 pub(super) struct Sessions;

@@ -5,11 +5,11 @@
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::site::Site;
-use mks_logic::answer::Answer;
-use mks_logic::event::Effect;
-use mks_logic::id::NodeId;
-use mks_logic::job::{Job, MoveJob, MoveWork, WriteJob};
-use mks_logic::time::Hlc;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::{Job, MoveJob, MoveWork, WriteJob};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -3,8 +3,8 @@
 use super::{Invariant, Verdict};
 use crate::machine::Machine;
 use crate::site::Site;
-use mks_logic::digest::{Age, Digests as _, Range, recompute};
-use mks_logic::id::{Epoch, PartitionId};
+use mks_logic::index::digest::{Age, Digests as _, Range, recompute};
+use mks_logic::model::id::{Epoch, PartitionId};
 
 #[derive(Debug, Default)]
 pub(super) struct Sums;

@@ -3,9 +3,9 @@
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
 use crate::site::Site;
-use mks_logic::id::{Incarnation, Key, NodeId};
-use mks_logic::time::Hlc;
-use mks_logic::watch::Polled;
+use mks_logic::model::id::{Incarnation, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::watch::Polled;
 use std::collections::BTreeMap;
 
 /// The last timestamp by watcher, followed process and key.

@@ -2,7 +2,7 @@
 
 use super::{Invented, Kind, Work};
 use crate::history::Saw;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::operation::Operation;
 
 pub(super) fn invent(work: &mut Work<'_>) -> Invented {
     let at = work.at();

@@ -1,7 +1,7 @@
 //! Batches of puts and deletes beside single requests.
 
 use super::Work;
-use mks_logic::operation::{Item, Operation};
+use mks_logic::protocol::operation::{Item, Operation};
 
 pub(super) fn invent(work: &mut Work<'_>) -> Operation {
     match work.dice.below(100) {

@@ -1,7 +1,7 @@
 //! Puts, gets and many deletes: what is gone stays gone.
 
 use super::Work;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::operation::Operation;
 
 pub(super) fn invent(work: &mut Work<'_>) -> Operation {
     match work.dice.below(100) {

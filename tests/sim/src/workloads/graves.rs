@@ -2,7 +2,7 @@
 //! tombstone is purged and somebody writes it again. So a copy that comes late finds nothing that would hold it back.
 
 use super::Work;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::operation::Operation;
 
 /// Values that a key gets before it is the turn of the next one.
 const VALUES: u64 = 3;

@@ -1,7 +1,7 @@
 //! Puts and gets where every value stays. The first of several keys is deleted now and then, for good.
 
 use super::Work;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::operation::Operation;
 
 pub(super) fn invent(work: &mut Work<'_>) -> Operation {
     match work.dice.below(100) {

@@ -13,9 +13,9 @@ mod sets;
 use crate::dice::Dice;
 use crate::history::Saw;
 use bytes::Bytes;
-use mks_logic::context::Context;
-use mks_logic::id::Key;
-use mks_logic::operation::Operation;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::Key;
+use mks_logic::protocol::operation::Operation;
 use std::collections::BTreeMap;
 
 /// Which workload.

@@ -1,7 +1,7 @@
 //! Puts and gets.
 
 use super::Work;
-use mks_logic::operation::Operation;
+use mks_logic::protocol::operation::Operation;
 
 pub(super) fn invent(work: &mut Work<'_>) -> Operation {
     if work.dice.chance(45) {

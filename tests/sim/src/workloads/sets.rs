@@ -1,7 +1,7 @@
 //! Sets: adds in chains, each with the context of the write before it, and several keys at once.
 
 use super::{Invented, Work};
-use mks_logic::operation::{Item, Operation};
+use mks_logic::protocol::operation::{Item, Operation};
 
 pub(super) fn invent(work: &mut Work<'_>) -> Invented {
     let at = work.at();

@@ -1,7 +1,7 @@
 //! How members and tables change, as entries alone: the machinery that moves data is tested where it is.
 
 use super::*;
-use crate::time::Hlc;
+use crate::model::time::Hlc;
 
 fn wish(wish: Wish) -> Entry {
     Entry::Change { wish, seen: None }

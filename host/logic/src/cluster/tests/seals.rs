@@ -1,7 +1,7 @@
 //! Claims about what is closed and sealed.
 
 use super::*;
-use crate::time::Hlc;
+use crate::model::time::Hlc;
 
 const P0: PartitionId = PartitionId(0);
 const N3: NodeId = NodeId(3);

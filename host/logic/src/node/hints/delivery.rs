@@ -2,14 +2,14 @@
 
 use super::{Counted, Debt, For, Kept, Phase, WINDOW_MIN};
 use crate::cluster::TableDigest;
-use crate::event::Effect;
-use crate::id::NodeId;
-use crate::job::{Hint, HintCount, HintId, HintWork};
-use crate::message::{Message, Refused, Tag, WriteOutcome};
-use crate::node::own::WriteAsked;
+use crate::model::id::NodeId;
+use crate::model::time::MonoUs;
+use crate::node::owner::WriteAsked;
 use crate::node::{Cause, HintDropped, JobFor, Node, SOON, Step};
 use crate::port::Durability;
-use crate::time::MonoUs;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Hint, HintCount, HintId, HintWork};
+use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -20,7 +20,7 @@ impl Node {
     }
 
     /// When something is due.
-    pub(in crate::node) fn hints_wake(&self) -> Option<MonoUs> {
+    pub(crate) fn hints_wake(&self) -> Option<MonoUs> {
         self.hints.next_wake(|owner, owed| self.is_payable(owner, owed))
     }
 
@@ -125,7 +125,7 @@ impl Node {
     }
 
     /// An owner answered a hint. False when it was none.
-    pub(in crate::node) fn hint_answered(
+    pub(crate) fn hint_answered(
         &mut self,
         step: &mut Step<'_>,
         tag: Tag,
@@ -220,7 +220,7 @@ impl Node {
     }
 
     /// The way to a node opened or broke.
-    pub(in crate::node) fn hints_link(&mut self, step: &mut Step<'_>, node: NodeId, up: bool) {
+    pub(crate) fn hints_link(&mut self, step: &mut Step<'_>, node: NodeId, up: bool) {
         if !up {
             for owner in self.hints_sent_to(node) {
                 self.window_lost(step, owner);
@@ -237,7 +237,7 @@ impl Node {
     }
 
     /// The answers of this node may be lost: hints that wait for one are sent again, at once.
-    pub(in crate::node) fn hints_again(&mut self, step: &mut Step<'_>, node: NodeId) {
+    pub(crate) fn hints_again(&mut self, step: &mut Step<'_>, node: NodeId) {
         for owner in self.hints_sent_to(node) {
             self.window_lost(step, owner);
             if let Some(debt) = self.hints.debts.get_mut(&owner).filter(|debt| debt.phase == Phase::Idle) {
@@ -247,7 +247,7 @@ impl Node {
         }
     }
 
-    pub(in crate::node) fn hints_tick(&mut self, step: &mut Step<'_>) {
+    pub(crate) fn hints_tick(&mut self, step: &mut Step<'_>) {
         if matches!(self.hints.counted, Counted::Again(at) if at <= step.now.mono_us) {
             self.hints.counted = Counted::No;
             self.hints_of_members(step);

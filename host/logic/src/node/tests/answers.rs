@@ -1,12 +1,12 @@
 //! Answers that a peer sent into a stream that had just closed are asked for again when its next stream arrives, and
 //! not after the long time that a question may take.
 
-use crate::event::Input;
-use crate::id::NodeId;
-use crate::limits::Limits;
-use crate::node::town::Town;
+use crate::model::id::NodeId;
+use crate::model::limits::Limits;
+use crate::model::time::Hlc;
+use crate::node::test_cluster::Town;
+use crate::protocol::event::Input;
 use crate::testing::key;
-use crate::time::Hlc;
 
 const ASKS: NodeId = NodeId(1);
 const ANSWERS: NodeId = NodeId(2);

@@ -1,17 +1,17 @@
 //! Writes of causal keyspaces, from their own disk to the other owners.
 
 use super::solo::{Solo, own_write, reply, sends, tag};
-use crate::answer::{Answer, Reply};
-use crate::context::Context;
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
-use crate::job::{HintJob, HintWork, Job, Outcome};
-use crate::message::{Message, Refused, WriteOutcome};
-use crate::operation::{Item, Operation};
-use crate::request::Request;
+use crate::model::context::Context;
+use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::model::time::Hlc;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{HintJob, HintWork, Job, Outcome};
+use crate::protocol::message::{Message, Refused, WriteOutcome};
+use crate::protocol::operation::{Item, Operation};
+use crate::protocol::request::Request;
 use crate::testing::{CARTS, done, formed, key, owners, stranger};
-use crate::time::Hlc;
 use bytes::Bytes;
 
 const ME: NodeId = NodeId(1);

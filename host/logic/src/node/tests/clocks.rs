@@ -1,15 +1,15 @@
 //! Claims about clocks that are wrong, and about clocks that were set back.
 
 use super::solo::{Solo, own_write, reply, sends, stamp, tag, write_of};
-use crate::error::OpError;
-use crate::event::{Effect, Input};
-use crate::id::{Epoch, NodeId};
-use crate::job::Job;
-use crate::message::{Message, Refused, WriteOutcome};
-use crate::operation::Operation;
-use crate::request::Request;
+use crate::model::id::{Epoch, NodeId};
+use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc};
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::Job;
+use crate::protocol::message::{Message, Refused, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{formed, key, version};
-use crate::time::{AHEAD_MAX_MS, Clocks, Hlc};
 use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);

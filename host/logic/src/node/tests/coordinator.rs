@@ -1,19 +1,19 @@
 //! Claims about the side that serves clients.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag, write_of};
-use crate::answer::{Answer, Reply};
 use crate::cluster::Standing;
-use crate::error::OpError;
-use crate::event::{Effect, Input};
-use crate::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
-use crate::job::{Job, Outcome};
-use crate::limits::Limits;
-use crate::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
-use crate::operation::{Item, Operation};
-use crate::record::Record;
-use crate::request::Request;
+use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::{Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
+use crate::protocol::operation::{Item, Operation};
+use crate::protocol::request::Request;
 use crate::testing::{FIRST, Rules, done, formed, key, owners, stranger, version};
-use crate::time::Hlc;
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
@@ -574,7 +574,7 @@ fn an_answer_to_the_process_before_this_one_counts_for_nothing() {
         me: NodeId(1),
         opening: 0x5EED_0000_0000_0000_0000_0004,
         limits: Limits::default(),
-        gossip: crate::member::GossipSettings::default(),
+        gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
         unsure: Vec::new(),
     });

@@ -1,19 +1,19 @@
 //! Operations and questions of clients to data types, at one node.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
-use crate::answer::Answer;
-use crate::context::Context;
-use crate::error::OpError;
-use crate::event::{Effect, Input};
-use crate::id::{Incarnation, Key, NodeId};
-use crate::job::{Deed, Job, Outcome, Question, Told, WriteJob};
-use crate::message::{Message, ReadOutcome, Refused, WriteOutcome};
-use crate::operation::Operation;
+use crate::model::context::Context;
+use crate::model::id::{Incarnation, Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
 use crate::port::TypeError;
-use crate::record::Record;
-use crate::request::Request;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::{Deed, Job, Outcome, Question, Told, WriteJob};
+use crate::protocol::message::{Message, ReadOutcome, Refused, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{TALLIES, done, formed, key, stranger, version};
-use crate::time::Hlc;
 use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);
@@ -169,7 +169,7 @@ fn a_stranger_hands_a_retry_to_the_owner_that_had_it_and_to_nobody_else() {
 fn another_opening_does_not_serve_what_was_handed_to_the_one_before() {
     let mut solo = solo();
     let handed = |incarnation| Message::Forward {
-        tag: crate::message::Tag(5),
+        tag: crate::protocol::message::Tag(5),
         request: apply("a"),
         remaining_ms: 50,
         incarnation: Incarnation(incarnation),

@@ -1,18 +1,18 @@
 //! Claims about writes kept for owners that did not take them.
 
 use super::solo::{Solo, reply, sends, stamp, tag};
-use crate::event::{Effect, Input};
-use crate::hint;
-use crate::id::{Epoch, NodeId};
-use crate::job::{HintWork, Job, Outcome};
-use crate::limits::Limits;
-use crate::message::{Message, Refused, Tag, WriteOutcome};
+use crate::model::id::{Epoch, NodeId};
+use crate::model::limits::Limits;
+use crate::model::version::Version;
 use crate::node::HintDropped;
-use crate::operation::Operation;
 use crate::port::{Change, Durability, Store, StoreError, Table};
-use crate::request::Request;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::{HintWork, Job, Outcome};
+use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::replica::hint;
 use crate::testing::{Disk, PARTITION_BITS, done, formed, key};
-use crate::version::Version;
 use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);

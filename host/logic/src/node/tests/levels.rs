@@ -1,18 +1,18 @@
 //! A node forwards a request only to a release that supports all of it.
 
 use super::solo::{Solo, reply, sends};
-use crate::error::OpError;
-use crate::event::Input;
-use crate::id::NodeId;
-use crate::operation::Operation;
-use crate::request::Request;
+use crate::model::id::NodeId;
+use crate::model::time::Hlc;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Input;
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, formed, key};
-use crate::time::Hlc;
 
 /// Node 1 of a cluster at level 0, the only owner of a key that node 1 does not own, and a get of that key.
 fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
-    let owners = |key: &crate::id::Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all();
+    let owners = |key: &crate::model::id::Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all();
     let key = (0..).map(|number| key(&number.to_string())).find(|key| owners(key) == [NodeId(2)]).unwrap();
     (Solo::member(1, &state), NodeId(2), Request::new(Operation::Get { key }))
 }

@@ -1,22 +1,22 @@
 //! Claims about pages of keys: three nodes with disks that lack some of the writes.
 
-use crate::answer::{Answer, Reply};
-use crate::error::OpError;
-use crate::event::{Input, Ticket};
-use crate::id::{Key, KeyspaceId, NodeId};
-use crate::job::WriteJob;
-use crate::limits::Limits;
-use crate::message::WriteOutcome;
-use crate::node::town::Town;
-use crate::operation::{Item, Operation};
-use crate::page::{Listed, Listing, Show, Span};
+use crate::model::id::{Key, KeyspaceId, NodeId};
+use crate::model::limits::Limits;
+use crate::model::time::Hlc;
+use crate::node::test_cluster::Town;
 use crate::port::{BACK_ROWS, ResolverHash, Role};
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Input, Ticket};
+use crate::protocol::job::WriteJob;
+use crate::protocol::message::WriteOutcome;
+use crate::protocol::operation::{Item, Operation};
+use crate::protocol::page::{Listed, Listing, Show, Span};
+use crate::protocol::request::Request;
 use crate::replica::absorb;
-use crate::request::Request;
 use crate::testing::{
     CARTS, LWW, PARTITION_BITS, Rules, TALLIES, TALLY_CODE, UNION_CODE, UNIONS, WORDS, WORDS_CODE, job, key, version,
 };
-use crate::time::Hlc;
 use std::collections::BTreeMap;
 
 pub(super) fn note(keyspace: KeyspaceId, sort_key: &str) -> Key {
@@ -164,7 +164,7 @@ fn a_scan_shows_each_partition_key_once_and_skips_other_keyspaces() {
     for (show, limit) in [(Show::PartitionKeys, 3), (Show::Values, 3), (Show::Values, 1_000)] {
         let mut seen = BTreeMap::new();
         for partition in 0..1 << PARTITION_BITS {
-            let span = Span::of_partition(LWW, crate::id::PartitionId(partition));
+            let span = Span::of_partition(LWW, crate::model::id::PartitionId(partition));
             let (found, _, _) = walk(&mut town, 3, Listing { span, show, limit, scans: true });
             for found in found {
                 *seen.entry(String::from_utf8_lossy(&found.key.partition_key).into_owned()).or_insert(0) += 1;

@@ -1,21 +1,21 @@
 //! Reads that a resolver merges, at one node.
 
 use super::solo::{Solo, own_read, reply, sends};
-use crate::answer::Answer;
-use crate::context::Context;
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Key, NodeId};
-use crate::job::{AskJob, Job, Outcome, Question, Told};
-use crate::limits::Limits;
-use crate::message::{Message, ReadOutcome};
-use crate::operation::Operation;
+use crate::model::context::Context;
+use crate::model::id::{Key, NodeId};
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::{Merged, ResolveError};
-use crate::record::Record;
-use crate::request::Request;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{AskJob, Job, Outcome, Question, Told};
+use crate::protocol::message::{Message, ReadOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{UNIONS, WORDS, done, formed, key, version};
-use crate::time::Hlc;
-use crate::version::Version;
 
 fn union() -> Key {
     Key { keyspace: UNIONS, sort_key: "s".into(), ..key("k") }

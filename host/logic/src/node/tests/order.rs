@@ -1,13 +1,13 @@
 //! Writes that arrive late keep their place in the order of their key.
 
-use crate::answer::{Answer, Reply};
-use crate::event::{Input, Ticket};
-use crate::id::NodeId;
-use crate::limits::Limits;
-use crate::message::Message;
-use crate::node::town::Town;
-use crate::operation::Operation;
-use crate::request::Request;
+use crate::model::id::NodeId;
+use crate::model::limits::Limits;
+use crate::node::test_cluster::Town;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::event::{Input, Ticket};
+use crate::protocol::message::Message;
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::key;
 use alloc::collections::VecDeque;
 

@@ -2,14 +2,14 @@
 
 use super::solo::{Solo, sends, stamp, write_of};
 use crate::cluster::{State, TableDigest};
-use crate::event::{Effect, Input};
-use crate::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
-use crate::job::{Checked, Job, JobId, Looked, Outcome, ReadJob, ScrubJob, ScrubOutcome, ScrubWork};
-use crate::limits::Limits;
-use crate::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
-use crate::record::Record;
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::version::Version;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::{Checked, Job, JobId, Looked, Outcome, ReadJob, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use crate::testing::{PARTITION_BITS, done, formed, key, stranger, version};
-use crate::version::Version;
 
 const N2: NodeId = NodeId(2);
 

@@ -1,19 +1,19 @@
 //! Retries of operations on data types: an owner that gets one asks the others before it applies anything.
 
 use super::solo::{BIRTH_MS, Solo, own_write, reply, sends, tag};
-use crate::answer::Answer;
 use crate::cluster::{Addresses, Entry, Openings, State, Wish};
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Key, NodeId};
-use crate::job::{Deed, Job, Outcome};
-use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
-use crate::operation::Operation;
-use crate::receipt::{KEPT_MS, ReceiptId};
-use crate::record::Record;
-use crate::request::Request;
+use crate::index::receipt::{KEPT_MS, ReceiptId};
+use crate::model::id::{Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Deed, Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{TALLIES, done, formed, key, version};
-use crate::time::Hlc;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);

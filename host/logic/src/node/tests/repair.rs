@@ -1,18 +1,18 @@
 //! Claims about what reads mend after their reply.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag};
-use crate::event::Effect;
-use crate::id::NodeId;
-use crate::job::{Job, Outcome};
-use crate::limits::Limits;
-use crate::message::{Message, ReadOutcome, Tag, Want, WriteOutcome};
+use crate::model::id::NodeId;
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::version::Version;
 use crate::node::Figures;
-use crate::operation::Operation;
 use crate::port::Durability;
-use crate::record::Record;
-use crate::request::Request;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, Tag, Want, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{done, formed, key, version};
-use crate::version::Version;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);

@@ -1,15 +1,15 @@
 //! Requests that are sent again, by clients, by the nodes between them and an owner, and to owners.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
-use crate::context::Context;
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Dot, Epoch, Incarnation, Key, NodeId};
-use crate::job::{Job, Outcome};
-use crate::message::{Message, ReadOutcome, WriteOutcome};
-use crate::operation::Operation;
-use crate::record::Record;
-use crate::request::Request;
+use crate::model::context::Context;
+use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
+use crate::model::record::Record;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{CARTS, done, formed, key, stranger};
 
 fn put(key: Key, value: &'static str) -> Request {

@@ -1,22 +1,22 @@
 //! Claims about writes for which other nodes stand in for owners.
 
 use super::solo::{Solo, own_read, reply, sends, tag};
-use crate::answer::{Answer, Reply};
+use crate::cluster::ring::{Candidate, Ring};
 use crate::cluster::{Standing, State, TableDigest};
-use crate::context::Context;
-use crate::error::OpError;
-use crate::event::Effect;
-use crate::id::{Key, NodeId};
-use crate::job::{HintJob, HintOutcome, HintWork, Job, Outcome};
-use crate::limits::Limits;
-use crate::message::{Message, ReadOutcome, Refused, Tag, WriteOutcome};
-use crate::operation::Operation;
+use crate::model::context::Context;
+use crate::model::id::{Key, NodeId};
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::version::Version;
 use crate::port::Durability;
-use crate::record::Record;
-use crate::request::Request;
-use crate::ring::{Candidate, Ring};
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{HintJob, HintOutcome, HintWork, Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, done, formed, key, owners};
-use crate::version::Version;
 use bytes::Bytes;
 
 const HELD: WriteOutcome = WriteOutcome::Held;
@@ -190,7 +190,7 @@ fn a_stand_in_that_has_no_room_or_can_never_hand_it_over_refuses() {
     let (_, [a, _, _], [x, y]) = five();
     let none = Limits { hint_bytes_per_owner_max: 10, ..Limits::default() };
     let damaged = Version { digest: 1, ..version() };
-    let unknown = Key { keyspace: crate::id::KeyspaceId(99), ..key("k") };
+    let unknown = Key { keyspace: crate::model::id::KeyspaceId(99), ..key("k") };
     for (limits, owner, key, version, why) in [
         (none, a, key("k"), version(), Refused::HintsFull),
         (Limits::default(), y, key("k"), version(), Refused::NotOwner),

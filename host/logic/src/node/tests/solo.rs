@@ -1,18 +1,18 @@
 //! One node, fed by hand.
 
-use crate::answer::Reply;
+use crate::cluster::gossip::GossipSettings;
 use crate::cluster::{State, TableDigest};
-use crate::event::{Effect, Input, Ticket};
-use crate::id::{Key, NodeId};
-use crate::job::{Job, JobId, Outcome, SealJob, SealOutcome, SealWork};
-use crate::limits::Limits;
-use crate::member::GossipSettings;
-use crate::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::model::id::{Key, NodeId};
+use crate::model::limits::Limits;
+use crate::model::time::{Hlc, Now};
+use crate::model::version::Version;
 use crate::node::{Node, NodeOptions};
-use crate::request::Request;
+use crate::protocol::answer::Reply;
+use crate::protocol::event::{Effect, Input, Ticket};
+use crate::protocol::job::{Job, JobId, Outcome, SealJob, SealOutcome, SealWork};
+use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::protocol::request::Request;
 use crate::testing::{Rules, done};
-use crate::time::{Hlc, Now};
-use crate::version::Version;
 use std::sync::Arc;
 
 /// Unix time when a test begins, milliseconds.
@@ -183,7 +183,7 @@ pub(super) fn tag(effects: &[Effect]) -> Tag {
 
 /// A write as a peer sends it.
 pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
-    let (past, durability) = (crate::context::Context::default(), crate::port::Durability::Sync);
+    let (past, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
     let (ordered, table) = (false, TableDigest::default());
     Message::Write { tag: Tag(77), key: key.clone(), version, past, fresh, ordered, table, durability, receipt: None }
 }

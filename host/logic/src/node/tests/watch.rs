@@ -1,17 +1,17 @@
 //! Claims about watches, on three nodes.
 
 use super::list::{all, note, write};
-use crate::answer::{Answer, Reply};
-use crate::error::OpError;
-use crate::event::{Input, Ticket};
-use crate::id::NodeId;
-use crate::limits::Limits;
-use crate::node::town::Town;
-use crate::operation::Operation;
-use crate::page::Show;
-use crate::request::Request;
+use crate::model::id::NodeId;
+use crate::model::limits::Limits;
+use crate::node::test_cluster::Town;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Input, Ticket};
+use crate::protocol::operation::Operation;
+use crate::protocol::page::Show;
+use crate::protocol::request::Request;
+use crate::protocol::watch::{Cursor, Poll, Polled};
 use crate::testing::{LWW, key};
-use crate::watch::{Cursor, Poll, Polled};
 
 const WATCHER: Ticket = Ticket(7);
 

@@ -4,12 +4,12 @@ mod typed;
 mod valued;
 
 use super::*;
-use crate::digest::{Age, Range};
-use crate::id::Epoch;
+use crate::index::digest::{Age, Range};
+use crate::model::id::Epoch;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::StoreError;
 use crate::testing::{ALONE, Disk, FIRST, FIRST_CODE, Rules, formed, job, key, version};
-use crate::time::Hlc;
-use crate::version::Version;
 use proptest::prelude::*;
 
 /// Absorbs the jobs as one group.

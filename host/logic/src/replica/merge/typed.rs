@@ -1,15 +1,15 @@
 //! Operations on data types, done where the record lies.
 
 use super::{Ports, Slot};
-use crate::digest;
-use crate::id::Dot;
-use crate::job::{Apply, Deed, WriteJob};
-use crate::message::{Refused, WriteOutcome};
+use crate::index::digest;
+use crate::index::receipt::{self, Receipt};
+use crate::model::id::Dot;
+use crate::model::record::Record;
+use crate::model::version::{Version, value_digest};
 use crate::port::{NewState, StoreError, TypeError};
-use crate::receipt::{self, Receipt};
-use crate::record::Record;
-use crate::shadow::{Called, Gathering};
-use crate::version::{Version, value_digest};
+use crate::protocol::job::{Apply, Deed, WriteJob};
+use crate::protocol::message::{Refused, WriteOutcome};
+use crate::replica::shadow::{Called, Gathering};
 use alloc::vec::Vec;
 use bytes::Bytes;
 

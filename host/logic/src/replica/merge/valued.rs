@@ -5,12 +5,12 @@
 //! it does not show what met first, are the laws by which a resolver is taken.
 
 use super::{Candidate, Ports, Slot, siblings};
-use crate::id::Key;
-use crate::message::Refused;
-use crate::outline::Row;
+use crate::index::metadata::Row;
+use crate::model::id::Key;
+use crate::model::version::Version;
 use crate::port::{Merged, ResolveError, ResolverHash};
-use crate::shadow::Gathering;
-use crate::version::Version;
+use crate::protocol::message::Refused;
+use crate::replica::shadow::Gathering;
 use alloc::vec::Vec;
 
 impl Slot {

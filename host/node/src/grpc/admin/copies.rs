@@ -7,7 +7,7 @@ use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
 use crate::plugins::Unreadable;
 use mks_logic::cluster::{Copies, Entry, Keyspace, Refusal, State};
-use mks_logic::id::{Epoch, KeyspaceId};
+use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_proto::v1::{AlterKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl AdminService {
         if !keyspace.typed() || !state.keyspaces.get(&id).is_some_and(is_new) {
             return Ok(());
         }
-        let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::error::OpError::NotAdmitted)?;
+        let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::protocol::error::OpError::NotAdmitted)?;
         let (plugins, store) = (Arc::clone(&self.handle.plugins), Arc::clone(&opened.store));
         let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, code));
         let tried = tried.await.map_err(|_| Fault::wrong_answer())?;

@@ -5,7 +5,7 @@ use super::keyspaces::keyspace_response;
 use super::rights::signed;
 use crate::fault::{Fault, Reason};
 use mks_logic::cluster::{Applied, Entry, Refusal};
-use mks_logic::id::Epoch;
+use mks_logic::model::id::Epoch;
 use mks_proto::v1::{DropKeyspaceRequest, KeyspaceResponse};
 use std::time::Duration;
 use tonic::Request;

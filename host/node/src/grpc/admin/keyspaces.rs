@@ -5,7 +5,7 @@ use crate::fault::{Fault, Reason};
 use crate::grpc::convert::durability;
 use crate::handle::Handle;
 use mks_logic::cluster::{Copies, Keyspace, Plugin};
-use mks_logic::id::KeyspaceId;
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
 

@@ -4,9 +4,9 @@ use super::rights::signed;
 use super::{AdminService, ring};
 use crate::epoch_log::ProposeError;
 use crate::fault::{Fault, Reason};
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{Entry, Load, Plan, Refusal, Standing, State, Wish};
-use mks_logic::id::{Epoch, NodeId};
-use mks_logic::ring::RING_WIDTH_MAX;
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_proto::v1::{
     self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, PlaceNode,
     PlanChangeRequest, PlannedLoad, ReplaceNode, WeighNode,

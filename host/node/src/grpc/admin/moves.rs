@@ -4,7 +4,7 @@ use super::AdminService;
 use crate::status;
 use crate::view::ChangeView;
 use mks_logic::cluster::{Change, Standing};
-use mks_logic::moves::{Moving, Phase, Way};
+use mks_logic::replica::moves::{Moving, Phase, Way};
 use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};
 
 impl AdminService {

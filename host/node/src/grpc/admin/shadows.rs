@@ -5,7 +5,7 @@ use crate::security::Caller;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
 use mks_logic::port::ResolverHash;
-use mks_logic::shadow::{Page, Sample, SampleValue, SampleVersion};
+use mks_logic::replica::shadow::{Page, Sample, SampleValue, SampleVersion};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
 /// The keyspaces that a plugin shadows, and where it differs.

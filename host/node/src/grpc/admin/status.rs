@@ -3,7 +3,7 @@
 use super::{AdminService, scrub, store};
 use crate::status;
 use mks_logic::cluster::State;
-use mks_logic::id::NodeId;
+use mks_logic::model::id::NodeId;
 use mks_proto::v1::{LogStatus, NodeReport, SealStatus, StatusResponse};
 
 impl AdminService {

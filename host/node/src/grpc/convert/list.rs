@@ -5,8 +5,8 @@ use crate::fault::Fault;
 use crate::token::Seals;
 use crate::watch::Notice;
 use bytes::Bytes;
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::page::Listed;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::page::Listed;
 use mks_proto::v1::{Change, Item, RangeResponse, WatchResponse};
 
 /// The answer to a range.

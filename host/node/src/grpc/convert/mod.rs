@@ -12,9 +12,9 @@ pub use timeout::timeout_of;
 use crate::fault::{Fault, Reason};
 use crate::token::Seals;
 use bytes::Bytes;
-use mks_logic::answer::{Answer, Reply};
-use mks_logic::time::Hlc;
-use mks_logic::version;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version;
+use mks_logic::protocol::answer::{Answer, Reply};
 use mks_proto::v1::{
     ApplyResponse, BatchResponse, BatchResult, GetResponse, SessionResult, Version, ViewResponse, WriteResponse,
     batch_result, session_result,

@@ -2,10 +2,10 @@
 
 use super::{Malformed, refused_from_wire, refused_to_wire};
 use mks_logic::cluster::TableDigest;
-use mks_logic::id::{Epoch, KeyspaceId, PartitionId};
-use mks_logic::message::PageOutcome;
-use mks_logic::page::{Page, PageAsk, Row, Span, print};
-use mks_logic::record::Record;
+use mks_logic::model::id::{Epoch, KeyspaceId, PartitionId};
+use mks_logic::model::record::Record;
+use mks_logic::protocol::message::PageOutcome;
+use mks_logic::protocol::page::{Page, PageAsk, Row, Span, print};
 use mks_proto::v1::{self as wire, listed};
 
 pub(in crate::peer) fn span_to_wire(span: Span) -> wire::Span {
@@ -57,11 +57,11 @@ pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Mal
 }
 
 #[cfg(test)]
-pub(super) fn samples(tag: mks_logic::message::Tag) -> Vec<mks_logic::message::Message> {
-    use mks_logic::id::{Dot, Incarnation, NodeId};
-    use mks_logic::message::{Message, Refused};
-    use mks_logic::time::Hlc;
-    use mks_logic::version::{Version, value_digest};
+pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::protocol::message::Message> {
+    use mks_logic::model::id::{Dot, Incarnation, NodeId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::{Version, value_digest};
+    use mks_logic::protocol::message::{Message, Refused};
     let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
     let version = Version { dot, written: Hlc(4), epoch: Epoch(5), expires_ms: 6, digest, value: Some("v".into()) };
     let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));

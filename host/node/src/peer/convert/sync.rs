@@ -4,11 +4,11 @@
 use super::{Malformed, key_from_wire, key_to_wire};
 use bytes::Bytes;
 use mks_logic::cluster::TableDigest;
-use mks_logic::digest::{Age, Range};
-use mks_logic::exchange::{List, Prints, SLICE_BITS_MAX, Sketch, SyncAnswer, SyncAsk, SyncRefused};
-use mks_logic::id::{BUCKETS, Epoch, Key, PartitionId};
-use mks_logic::record::Record;
-use mks_logic::ring::RING_WIDTH_MAX;
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
+use mks_logic::index::digest::{Age, Range};
+use mks_logic::model::id::{BUCKETS, Epoch, Key, PartitionId};
+use mks_logic::model::record::Record;
+use mks_logic::protocol::exchange::{List, Prints, SLICE_BITS_MAX, Sketch, SyncAnswer, SyncAsk, SyncRefused};
 use mks_proto::v1 as wire;
 use mks_proto::v1::sync_answer::Answer;
 use mks_proto::v1::sync_ask::Ask;
@@ -209,9 +209,9 @@ fn refusal_from_wire(refused: wire::SyncRefusal) -> Result<SyncRefused, Malforme
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_logic::id::{Dot, Incarnation, KeyspaceId, NodeId};
-    use mks_logic::time::Hlc;
-    use mks_logic::version::{Version, value_digest};
+    use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::{Version, value_digest};
 
     const RANGE: Range = Range {
         partition: PartitionId(u16::MAX),

@@ -1,9 +1,9 @@
 //! Tests of causal keyspaces: writes that say what they have seen, and dots that owners mint.
 
 use super::super::*;
-use crate::digest::{Age, Range};
-use crate::id::{Epoch, NodeId};
-use crate::job::{ScrubOutcome, ScrubWork};
+use crate::index::digest::{Age, Range};
+use crate::model::id::{Epoch, NodeId};
+use crate::protocol::job::{ScrubOutcome, ScrubWork};
 use crate::testing::{CARTS, Disk, PARTITION_BITS, Rules, formed, job, key, version};
 use proptest::prelude::*;
 
@@ -110,7 +110,7 @@ fn a_dot_of_a_record_that_was_lost_is_never_minted_again() {
     disk.damage(&cart());
     disk.restart();
     let mend = ScrubWork::Mend { key: cart(), record: other.record(&cart()) };
-    assert_eq!(crate::scrub::work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
+    assert_eq!(crate::replica::scrub::work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
     // The other owner has heard of one of the three.
     absorbed(&disk, &[elsewhere(&writes[0], 10, false)]);
     assert_eq!(absorbed(&disk, &[named_here(50, "new", &Context::default())]), [WriteOutcome::Minted { counter: 50 }]);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::Shadow;
 use crate::port::StoreError;
-use crate::shadow::{Book, Findings};
+use crate::replica::shadow::{Book, Findings};
 use crate::testing::{FIRST_CODE, LWW, LWW_CODE, Tallies};
 
 /// First-write-wins beside last-write-wins.

@@ -1,10 +1,10 @@
 //! Tests of data types: operations on what is here and what others hold, done once, and never half.
 
 use super::super::*;
-use crate::id::{Dot, Incarnation, NodeId};
-use crate::job::{Apply, Deed};
+use crate::index::receipt::ReceiptId;
+use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::port::{StoreError, TypeError};
-use crate::receipt::ReceiptId;
+use crate::protocol::job::{Apply, Deed};
 use crate::testing::{Disk, Rules, TALLIES, formed, job, key, version};
 
 fn tally() -> Key {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::Shadow;
 use crate::replica::Outlines;
-use crate::shadow::Findings;
+use crate::replica::shadow::Findings;
 use crate::testing::{Tallies, UNION_CODE, WORDS, WORDS_CODE};
 
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
@@ -127,7 +127,7 @@ fn a_candidate_is_told_of_conflicts_with_their_values() {
     let [trial] = &trials[..] else { panic!("{trials:?}") };
     let Findings { conflicts, differs, samples, .. } = trial.run(&Rules::Work, &Tallies);
     assert_eq!((conflicts, differs), (1, 1));
-    let made = |value: &Option<crate::shadow::SampleValue>| value.as_ref().map(|value| value.head.clone());
+    let made = |value: &Option<crate::replica::shadow::SampleValue>| value.as_ref().map(|value| value.head.clone());
     assert_eq!((made(&samples[0].active), made(&samples[0].candidate)), (Some("a b".into()), Some("ab".into())));
 }
 

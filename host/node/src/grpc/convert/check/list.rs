@@ -5,10 +5,10 @@ use crate::cursor;
 use crate::fault::{Fault, Reason};
 use crate::scan::Walk;
 use bytes::Bytes;
-use mks_logic::id::PartitionId;
-use mks_logic::operation::{Operation, OperationKind};
-use mks_logic::page::{Listing, Show, Span};
-use mks_logic::request::Request;
+use mks_logic::model::id::PartitionId;
+use mks_logic::protocol::operation::{Operation, OperationKind};
+use mks_logic::protocol::page::{Listing, Show, Span};
+use mks_logic::protocol::request::Request;
 use mks_proto::v1;
 use std::ops::Range;
 

@@ -4,11 +4,11 @@ use super::Checker;
 use super::list::{above, bad_token, show_of};
 use crate::cursor;
 use crate::fault::{Fault, Reason};
-use mks_logic::id::PartitionId;
-use mks_logic::operation::{Operation, OperationKind};
-use mks_logic::page::{Show, Span};
-use mks_logic::request::Request;
-use mks_logic::watch::{Cursor, Poll};
+use mks_logic::model::id::PartitionId;
+use mks_logic::protocol::operation::{Operation, OperationKind};
+use mks_logic::protocol::page::{Show, Span};
+use mks_logic::protocol::request::Request;
+use mks_logic::protocol::watch::{Cursor, Poll};
 use mks_proto::v1::{self, Scope};
 
 impl Checker<'_> {

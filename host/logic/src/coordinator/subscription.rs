@@ -1,0 +1,191 @@
+//! The state of one client's watch on the node that the client is connected to.
+//!
+//! A watch has one [`Poll`] for each of its partitions. A partition either waits at its owner for a change, or has
+//! changes to read. This module chooses the partition to read next, and decides when the client gets a resume token.
+//! The caller sends the polls, and reads only while the client takes notices, so a slow client costs bounded memory.
+
+use crate::model::id::PartitionId;
+use crate::model::time::MonoUs;
+use crate::protocol::page::Listed;
+use crate::protocol::watch::{Cursor, Poll, Polled};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// The most pages that one watch reads at the same time.
+const READS_MAX: usize = 8;
+/// A token grows with the number of partitions, so a watch of several partitions sends one only this often.
+const TOKEN_PERIOD_US: u64 = 1_000_000;
+/// Changes that were sent without a token get one after this time without further changes.
+const TOKEN_AFTER_QUIET_US: u64 = 100_000;
+
+/// One message for the watching client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Notice {
+    /// The index of the partition's poll in [`Subscription::polls`].
+    pub poll: usize,
+    pub partition: PartitionId,
+    /// The present state of keys that may have changed.
+    pub changes: Vec<Listed>,
+    /// The client must discard its keys of this partition, because all existing keys follow.
+    pub reset: bool,
+    /// Every partition follows an owner, and the client has all existing keys that it asked for.
+    pub live: bool,
+    /// The message carries a resume token: the cursors of [`Subscription::polls`] at this moment.
+    pub has_token: bool,
+}
+
+/// The polls of one watch, and the time of its last resume token.
+#[derive(Debug)]
+pub struct Subscription {
+    polls: Vec<Poll>,
+    /// Polls that have changes to read and were not sent yet.
+    due: VecDeque<usize>,
+    /// The number of sent polls that read changes. Polls that wait for a change are not counted.
+    reads: usize,
+    live: bool,
+    last_token_us: MonoUs,
+    /// When the changes since the last token get a token, and the poll of the last of those changes.
+    token_due: Option<(MonoUs, usize)>,
+}
+
+impl Subscription {
+    /// Starts a watch, or resumes one with the cursors of a token. Every partition begins with a read.
+    #[must_use]
+    pub fn new(mut polls: Vec<Poll>, now_us: MonoUs) -> Self {
+        polls.iter_mut().for_each(|poll| poll.waits = false);
+        Self { due: (0..polls.len()).collect(), polls, reads: 0, live: false, last_token_us: now_us, token_due: None }
+    }
+
+    /// The current poll of each partition.
+    #[must_use]
+    pub fn polls(&self) -> &[Poll] {
+        &self.polls
+    }
+
+    /// The number of pages that are being read.
+    #[must_use]
+    pub const fn reads(&self) -> usize {
+        self.reads
+    }
+
+    /// Whether [`Self::next_read`] would return a poll.
+    #[must_use]
+    pub fn can_read(&self) -> bool {
+        self.reads < READS_MAX && !self.due.is_empty()
+    }
+
+    /// The index of the next poll that reads changes. The caller must send it, and pass its answer to
+    /// [`Self::answered`].
+    pub fn next_read(&mut self) -> Option<usize> {
+        let index = self.due.pop_front_if(|_| self.reads < READS_MAX)?;
+        self.reads += 1;
+        Some(index)
+    }
+
+    /// Takes the answer to a poll, and returns the message for the client, if there is one.
+    ///
+    /// If the partition's new poll [waits](Poll::waits), the caller must send it at once. Otherwise
+    /// [`Self::next_read`] returns it later.
+    pub fn answered(&mut self, now_us: MonoUs, index: usize, polled: Polled) -> Option<Notice> {
+        let Polled { changes, cursor, reset, more, .. } = polled;
+        let poll = &mut self.polls[index];
+        let owner = |cursor: &Cursor| cursor.source.map(|source| source.node);
+        let changed_owner = owner(&poll.cursor).is_some_and(|before| Some(before) != owner(&cursor));
+        self.reads -= usize::from(!poll.waits);
+        (poll.cursor, poll.waits) = (cursor, !more);
+        if more && poll.cursor.pass.is_some() {
+            // An unfinished pass adds a key to the token, so it ends before another pass begins.
+            self.due.push_front(index);
+        } else if more {
+            self.due.push_back(index);
+        }
+        let was_live = self.live;
+        self.live = poll.cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
+        // After a reset or a change of the owner, an earlier token would lead back to a state that the client has left.
+        let needs_token =
+            reset || changed_owner || self.live != was_live || now_us >= self.last_token_us + TOKEN_PERIOD_US;
+        if changes.is_empty() && !needs_token {
+            return None;
+        }
+        Some(Notice { changes, reset, ..self.notice(now_us, index, needs_token || self.polls.len() == 1) })
+    }
+
+    /// When [`Self::tick`] has a message for the client.
+    #[must_use]
+    pub fn next_wake(&self) -> Option<MonoUs> {
+        self.token_due.map(|(at_us, _)| at_us)
+    }
+
+    /// Returns a message with only a token, if the last changes have none and no further change has followed.
+    pub fn tick(&mut self, now_us: MonoUs) -> Option<Notice> {
+        let (_, index) = self.token_due.filter(|(at_us, _)| *at_us <= now_us)?;
+        Some(self.notice(now_us, index, true))
+    }
+
+    fn notice(&mut self, now_us: MonoUs, poll: usize, has_token: bool) -> Notice {
+        self.token_due = (!has_token).then_some((now_us + TOKEN_AFTER_QUIET_US, poll));
+        if has_token {
+            self.last_token_us = now_us;
+        }
+        let partition = self.polls[poll].span.partition;
+        Notice { poll, partition, changes: Vec::new(), reset: false, live: self.live, has_token }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::id::{Epoch, Incarnation, NodeId};
+    use crate::protocol::page::{Show, Span};
+    use crate::protocol::watch::{Since, Source};
+    use crate::testing::{LWW, key};
+
+    fn watch(partitions: u16) -> Subscription {
+        let span = |partition| Span::of_partition(LWW, PartitionId(partition));
+        let poll =
+            |partition| Poll { span: span(partition), show: Show::Keys, cursor: Cursor::new(false), waits: false };
+        Subscription::new((0..partitions).map(poll).collect(), 0)
+    }
+
+    /// An answer of this owner, after which the partition waits.
+    fn answer(owner: u64, changes: usize) -> Polled {
+        let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
+        let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };
+        let cursor = Cursor { since: Since::Sealed(Epoch(1)), source, pass: None };
+        Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
+    }
+
+    /// A watch of two partitions that both follow node 1, and whose last token is of time zero.
+    fn live_watch() -> Subscription {
+        let mut watch = watch(2);
+        assert_eq!([watch.next_read(), watch.next_read(), watch.next_read()], [Some(0), Some(1), None]);
+        assert_eq!(watch.answered(0, 0, answer(1, 0)), None);
+        assert!(watch.answered(0, 1, answer(1, 0)).is_some_and(|notice| notice.live && notice.has_token));
+        watch
+    }
+
+    #[test]
+    fn a_watch_reads_a_bounded_number_of_pages_at_a_time() {
+        let mut watch = watch(16);
+        assert_eq!(core::iter::from_fn(|| watch.next_read()).count(), READS_MAX);
+        watch.answered(0, 0, answer(1, 0));
+        assert_eq!((watch.next_read(), watch.can_read()), (Some(READS_MAX), false));
+    }
+
+    #[test]
+    fn changes_of_several_partitions_get_their_token_after_a_pause_or_a_period() {
+        let mut watch = live_watch();
+        assert!(watch.answered(10, 0, answer(1, 1)).is_some_and(|notice| !notice.has_token));
+        assert_eq!((watch.next_wake(), watch.tick(TOKEN_AFTER_QUIET_US)), (Some(10 + TOKEN_AFTER_QUIET_US), None));
+        assert!(watch.tick(10 + TOKEN_AFTER_QUIET_US).is_some_and(|notice| notice.has_token));
+        assert!(watch.answered(2 * TOKEN_PERIOD_US, 1, answer(1, 1)).is_some_and(|notice| notice.has_token));
+        assert_eq!(watch.next_wake(), None);
+    }
+
+    #[test]
+    fn a_reset_and_a_change_of_the_owner_get_a_token_at_once() {
+        for polled in [Polled { reset: true, ..answer(1, 0) }, answer(2, 0)] {
+            assert!(live_watch().answered(10, 0, polled).is_some_and(|notice| notice.has_token));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The sums of one keyspace in one partition.
+
+use super::part::Part;
+use super::{Age, Delta, Sums};
+use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
+use alloc::vec::Vec;
+
+/// Deltas for which one full page is written, the oldest: a page is at most 48 KiB, so about 24 bytes per delta. One
+/// with fewer sums is written for fewer deltas.
+pub const FLUSH_EVERY: usize = 2_048;
+
+/// Sums of a full page: those of the base and of two epochs.
+const PAGE_SUMS_MAX: usize = 3 * BUCKETS as usize;
+
+/// What a page costs beside its sums, in sums.
+const PAGE_COST: usize = 32;
+
+/// The sums of one keyspace in one partition.
+pub(super) type PageId = (PartitionId, KeyspaceId);
+
+/// Sums of one [`PageId`] by epoch: the two latest epochs on their own, all before them as one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Page {
+    base: Part,
+    /// At most two, the latest last: never with a gap of more than one between them.
+    epochs: Vec<(Epoch, Part)>,
+    /// The first commit that the stored form lacks.
+    pub(super) dirty: Option<u64>,
+}
+
+impl Page {
+    fn newest(&self) -> Epoch {
+        self.epochs.last().map_or(Epoch(0), |(epoch, _)| *epoch)
+    }
+
+    pub(super) fn add(&mut self, delta: &Delta) {
+        if self.epochs.is_empty() || delta.epoch > self.newest() {
+            self.epochs.push((delta.epoch, Part::default()));
+            self.fold();
+        }
+        let previous = self.newest().0.saturating_sub(1);
+        if delta.epoch.0 == previous && self.epochs.iter().all(|(epoch, _)| *epoch != delta.epoch) {
+            self.epochs.insert(0, (delta.epoch, Part::default()));
+        }
+        let own = self.epochs.iter_mut().find(|(epoch, _)| *epoch == delta.epoch);
+        own.map_or(&mut self.base, |(_, sums)| sums).add(delta.bucket, delta.sum);
+    }
+
+    /// Epochs before the two latest become one.
+    fn fold(&mut self) {
+        let kept = self.newest().0.saturating_sub(1);
+        while let Some((epoch, _)) = self.epochs.first().filter(|(epoch, _)| epoch.0 < kept) {
+            debug_assert!(epoch.0 < kept);
+            let (_, sums) = self.epochs.remove(0);
+            sums.iter().for_each(|(bucket, sum)| self.base.add(bucket, sum));
+        }
+    }
+
+    /// The epoch as which [`Self::add`] counts `epoch`: all that are folded are one.
+    pub(super) fn part_of(&self, epoch: Epoch) -> Epoch {
+        if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
+    }
+
+    /// Adds the sums of `age`, seen from `current`, to `into`. False when they are folded together with others.
+    pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut Sums) -> bool {
+        if self.newest() > current && age != Age::Any {
+            return false;
+        }
+        let base = matches!(age, Age::Closed | Age::Any).then_some(&self.base);
+        let own = self.epochs.iter().filter(|(epoch, _)| age.spans(*epoch, current));
+        for sums in base.into_iter().chain(own.map(|(_, sums)| sums)) {
+            for (bucket, sum) in sums.iter() {
+                let all = &mut into[usize::from(bucket)];
+                *all = all.wrapping_add(sum);
+            }
+        }
+        true
+    }
+
+    /// The base (as of epoch 0) and the epochs, for the stored form.
+    pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
+        let base = [(Epoch(0), &self.base)];
+        base.into_iter().chain(self.epochs.iter().map(|(epoch, sums)| (*epoch, sums))).collect()
+    }
+
+    /// Whether any sum is not zero.
+    pub(super) fn holds_some(&self) -> bool {
+        self.parts().iter().any(|(_, sums)| sums.iter().next().is_some())
+    }
+
+    /// The first bucket from `bucket` on that has a sum.
+    pub(super) fn filled(&self, bucket: u16) -> Option<u16> {
+        let first = |sums: &Part| sums.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
+        self.parts().into_iter().filter_map(|(_, sums)| first(sums)).min()
+    }
+
+    /// What it costs to write it, in deltas.
+    pub(super) fn cost(&self) -> usize {
+        let sums = self.base.weight() + self.epochs.iter().map(|(_, sums)| sums.weight()).sum::<usize>();
+        (FLUSH_EVERY * (PAGE_COST + sums)).div_ceil(PAGE_SUMS_MAX).min(FLUSH_EVERY)
+    }
+
+    /// The reverse of [`Self::parts`]; `None` when the parts can't be those of a page.
+    pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
+        if parts.is_empty() || parts.len() > 3 {
+            return None;
+        }
+        let (_, base) = parts.remove(0);
+        Some(Self { base, epochs: parts, dirty: None })
+    }
+}

@@ -1,0 +1,317 @@
+//! The cache of outlines: an in-memory index with one cache line for each key.
+//!
+//! Keys are not stored. A 128-bit SipHash of a key stands for it, under a secret of this process. So clients can't
+//! construct two keys that collide, and the chance of an accident is below 2^-95 for each look-up.
+
+use super::{Outline, Row};
+use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
+use crate::model::time::Hlc;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::num::NonZeroU32;
+use hashbrown::HashTable;
+use siphasher::sip128::SipHasher13;
+
+/// Memory for the usual outline, bytes: its entry, its place in the hash table, and spare capacity.
+pub const OUTLINE_BYTES: usize = size_of::<Entry>() + 16;
+
+/// Stands for an engine key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fingerprint(u64, u64);
+
+impl Fingerprint {
+    /// All fingerprints in one table need the same secret.
+    #[must_use]
+    pub fn of(secret: &[u8; 16], key: &[u8]) -> Self {
+        let (first, second) = SipHasher13::new_with_key(secret).hash(key).as_u64();
+        Self(first, second)
+    }
+
+    /// A byte that is independent of the place in a table, to choose among several tables.
+    #[must_use]
+    pub const fn shard(self) -> u8 {
+        self.1 as u8
+    }
+}
+
+/// The outline of a record with one version and no past.
+#[derive(Clone, Copy, Debug)]
+struct Single {
+    counter: u64,
+    written: Hlc,
+    value_digest: u64,
+    record_digest: u64,
+    node: u32,
+    incarnation: u32,
+    epoch: u32,
+    /// 1 for a tombstone, else the size of the value plus 2.
+    size: NonZeroU32,
+}
+
+impl Single {
+    fn of(outline: &Outline) -> Option<Self> {
+        let [row] = outline.rows[..] else { return None };
+        if !outline.past.is_empty() || row.past != 0 || (row.tombstone && row.size != 0) {
+            return None;
+        }
+        Some(Self {
+            counter: row.dot.counter,
+            written: row.written,
+            value_digest: row.digest,
+            record_digest: outline.digest,
+            node: row.dot.node.0.try_into().ok()?,
+            incarnation: row.dot.incarnation.0.try_into().ok()?,
+            epoch: row.epoch.0.try_into().ok()?,
+            size: NonZeroU32::new(if row.tombstone { 1 } else { row.size.checked_add(2)? })?,
+        })
+    }
+
+    fn outline(self) -> Outline {
+        let (node, incarnation) = (NodeId(self.node.into()), Incarnation(self.incarnation.into()));
+        let row = Row {
+            dot: Dot { node, incarnation, counter: self.counter },
+            written: self.written,
+            epoch: Epoch(self.epoch.into()),
+            digest: self.value_digest,
+            size: self.size.get().saturating_sub(2),
+            tombstone: self.size.get() == 1,
+            past: 0,
+        };
+        Outline { rows: alloc::vec![row], digest: self.record_digest, ..Outline::default() }
+    }
+}
+
+#[derive(Debug)]
+enum Packed {
+    Single(Single),
+    Other(Box<Outline>),
+}
+
+impl Packed {
+    fn of(outline: Outline) -> Self {
+        Single::of(&outline).map_or_else(|| Self::Other(Box::new(outline)), Self::Single)
+    }
+
+    /// The memory that an entry with it takes, about.
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Single(_) => OUTLINE_BYTES,
+            Self::Other(outline) => {
+                let rows = outline.rows.capacity() * size_of::<Row>();
+                OUTLINE_BYTES + size_of::<Outline>() + rows + size_of_val(outline.past.spans())
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: Fingerprint,
+    outline: Packed,
+}
+
+/// Outlines up to a number of bytes. Memory is allocated as they come. When it is full, the oldest ones are evicted.
+#[derive(Debug)]
+pub struct OutlineTable {
+    entries: Vec<Entry>,
+    /// Positions in `entries`.
+    index: HashTable<u32>,
+    /// The position that is evicted next.
+    hand: usize,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl OutlineTable {
+    /// An empty table.
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Self {
+        let mut table = Self { entries: Vec::new(), index: HashTable::new(), hand: 0, bytes: 0, bytes_max: 0 };
+        table.resize(bytes_max);
+        table
+    }
+
+    /// The outline of a key, if it is cached.
+    #[must_use]
+    pub fn get(&self, key: Fingerprint) -> Option<Outline> {
+        Some(match &self.entries[self.position(key)?].outline {
+            Packed::Single(single) => single.outline(),
+            Packed::Other(outline) => Outline::clone(outline),
+        })
+    }
+
+    /// Caches an outline, and evicts others if necessary.
+    pub fn put(&mut self, key: Fingerprint, outline: Outline) {
+        let outline = Packed::of(outline);
+        if outline.bytes() > self.bytes_max {
+            return self.forget(key);
+        }
+        if let Some(position) = self.position(key) {
+            self.bytes += outline.bytes();
+            self.bytes -= core::mem::replace(&mut self.entries[position].outline, outline).bytes();
+            return self.evict_to(self.bytes_max);
+        }
+        self.evict_to(self.bytes_max - outline.bytes());
+        self.bytes += outline.bytes();
+        let Self { entries, index, .. } = self;
+        if entries.len() == entries.capacity() {
+            // Doubling would leave up to half of the memory unused.
+            entries.reserve_exact(entries.len() / 8 + 4);
+        }
+        index.insert_unique(key.0, entries.len() as u32, |position| entries[*position as usize].key.0);
+        entries.push(Entry { key, outline });
+    }
+
+    /// Removes the outline of a key.
+    pub fn forget(&mut self, key: Fingerprint) {
+        if let Some(position) = self.position(key) {
+            self.remove(position);
+        }
+    }
+
+    /// Removes all outlines.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.bytes_max);
+    }
+
+    /// Changes the limit. What no longer fits is evicted, and its memory is freed.
+    pub fn resize(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max.min(OUTLINE_BYTES.saturating_mul(u32::MAX as usize));
+        if self.bytes > self.bytes_max {
+            self.evict_to(self.bytes_max);
+            let Self { entries, index, .. } = self;
+            entries.shrink_to_fit();
+            index.shrink_to_fit(|position| entries[*position as usize].key.0);
+        }
+    }
+
+    /// Keys that it has outlines of.
+    #[must_use]
+    pub const fn keys(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The memory that they take, about.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn position(&self, key: Fingerprint) -> Option<usize> {
+        let found = self.index.find(key.0, |position| self.entries[*position as usize].key == key);
+        found.map(|position| *position as usize)
+    }
+
+    /// The newest entry takes the position of an evicted one, and the hand passes it. So the order is FIFO, about.
+    fn evict_to(&mut self, bytes: usize) {
+        while self.bytes > bytes {
+            let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };
+            self.remove(position);
+            self.hand = position + 1;
+        }
+    }
+
+    fn remove(&mut self, position: usize) {
+        let removed = self.entries.swap_remove(position);
+        self.bytes -= removed.outline.bytes();
+        if let Ok(found) = self.index.find_entry(removed.key.0, |at| *at as usize == position) {
+            found.remove();
+        }
+        let last = self.entries.len();
+        if let Some(moved) = self.entries.get(position)
+            && let Some(at) = self.index.find_mut(moved.key.0, |at| *at as usize == last)
+        {
+            *at = position as u32;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
+
+    fn key(number: u64) -> Fingerprint {
+        Fingerprint::of(&[7; 16], &number.to_be_bytes())
+    }
+
+    fn usual(digest: u64) -> Outline {
+        let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: digest };
+        let row = Row { dot, written: Hlc(digest), epoch: Epoch(1), digest, size: 100, tombstone: false, past: 0 };
+        Outline { rows: vec![row], digest, ..Outline::default() }
+    }
+
+    /// Outlines of all shapes, with numbers at the edges of the packed fields.
+    fn outlines() -> impl Strategy<Value = Outline> {
+        let number = || prop_oneof![8 => 0..3u64, 1 => Just(u32::MAX.into()), 1 => Just(1 << 32), 1 => any::<u64>()];
+        let size = prop_oneof![0..3u32, u32::MAX - 3..=u32::MAX];
+        let row = ([number(), number(), number()], any::<[u64; 3]>(), size, any::<bool>());
+        let row = row.prop_map(|([node, incarnation, epoch], [counter, written, digest], size, tombstone)| {
+            let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
+            Row { dot, written: Hlc(written), epoch: Epoch(epoch), digest, size, tombstone, past: 0 }
+        });
+        (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(|(rows, past, digest)| {
+            let past = rows.iter().filter(|_| past).map(|row| row.dot).collect();
+            Outline { rows, past, digest }
+        })
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Put(u64, Outline),
+        Forget(u64),
+        Resize(usize),
+    }
+
+    proptest! {
+        /// It may forget, but what it says is what was last put.
+        #[test]
+        fn it_is_never_wrong_and_never_too_large(steps in prop::collection::vec(prop_oneof![
+            12 => (0..40u64, outlines()).prop_map(|(number, outline)| Step::Put(number, outline)),
+            3 => (0..40u64).prop_map(Step::Forget),
+            1 => (0..40 * OUTLINE_BYTES).prop_map(Step::Resize),
+        ], 0..150)) {
+            let (mut table, mut model) = (OutlineTable::new(20 * OUTLINE_BYTES), BTreeMap::new());
+            for step in steps {
+                match step {
+                    Step::Put(number, outline) => {
+                        table.put(key(number), outline.clone());
+                        model.insert(number, outline);
+                    }
+                    Step::Forget(number) => {
+                        table.forget(key(number));
+                        model.remove(&number);
+                    }
+                    Step::Resize(bytes) => table.resize(bytes),
+                }
+                let cached: Vec<_> = (0..40).filter_map(|number| Some((number, table.get(key(number))?))).collect();
+                prop_assert!(cached.iter().all(|(number, outline)| model.get(number) == Some(outline)));
+                prop_assert_eq!((table.keys(), table.index.len()), (cached.len(), cached.len()));
+                prop_assert_eq!(table.bytes(), table.entries.iter().map(|entry| entry.outline.bytes()).sum::<usize>());
+                prop_assert!(table.bytes() <= table.bytes_max);
+            }
+        }
+    }
+
+    #[test]
+    fn usual_outlines_take_80_bytes_and_none_is_evicted_before_the_table_is_full() {
+        let mut table = OutlineTable::new(10_000 * 80);
+        (0..10_000).for_each(|number| table.put(key(number), usual(number)));
+        assert!((0..10_000).all(|number| table.get(key(number)) == Some(usual(number))));
+        assert!(table.entries.capacity() <= 11_250);
+    }
+
+    #[test]
+    fn the_newest_outlines_stay() {
+        let mut table = OutlineTable::new(8 * OUTLINE_BYTES);
+        (0..100).for_each(|number| table.put(key(number), usual(number)));
+        let cached: Vec<u64> = (0..100).filter(|number| table.get(key(*number)).is_some()).collect();
+        assert_eq!(cached, Vec::from_iter(92..100));
+    }
+
+    #[test]
+    fn another_secret_gives_other_fingerprints() {
+        assert_ne!(Fingerprint::of(&[1; 16], b"key"), Fingerprint::of(&[2; 16], b"key"));
+    }
+}

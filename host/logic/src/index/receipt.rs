@@ -1,0 +1,213 @@
+//! Receipts: a replica stores which operations on data types it holds, together with the state that contains them.
+//!
+//! ```text
+//! 7 | u64 id                 varint node, incarnation, counter | u64 timestamp
+//! ```
+//!
+//! They are in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt names the version that first contained the
+//! operation. A record contains the operation exactly if its causal context contains that version, so a receipt needs
+//! no update when later operations replace the version. Conditional writes can use the same test to find their own
+//! write among the ancestors of a version.
+//!
+//! A receipt is kept for [`KEPT_MS`] at least. Each commit that adds receipts also removes expired ones: it looks at
+//! the keys that follow one of its own. Ids are hashes, so these lookups reach all receipts in turn, without a timer.
+//! A receipt that seems much too old, or to come from the future, was stored before clocks were set: its time begins
+//! again.
+
+use crate::model::context::{get_varint, put_varint};
+use crate::model::id::{Dot, Incarnation, Key, NodeId};
+use crate::model::time::Hlc;
+use crate::port::{Change, Store, StoreError, Table};
+use alloc::vec::Vec;
+use bytes::{Buf, BufMut, Bytes};
+use core::ops::ControlFlow;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// How long a receipt is kept at least, milliseconds.
+pub const KEPT_MS: u64 = 600_000;
+
+/// At a steady rate no receipt becomes so old, milliseconds.
+const STRANGE_MS: u64 = 4 * KEPT_MS;
+
+const RECEIPTS: u8 = 7;
+
+/// Receipts that a commit looks at for each one that it adds, to remove expired ones.
+const LOOKS: usize = 4;
+
+/// Identifies an operation on every node: a hash of the request id, the key and the operation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ReceiptId(pub u64);
+
+impl ReceiptId {
+    /// The id of this operation, sent with this request id.
+    #[must_use]
+    pub fn of(request: u128, key: &Key, operation: &[u8]) -> Self {
+        let seed = xxh3_64_with_seed(&request.to_le_bytes(), u64::from(key.keyspace.0));
+        let seed = xxh3_64_with_seed(&key.partition_key, seed);
+        Self(xxh3_64_with_seed(operation, xxh3_64_with_seed(&key.sort_key, seed)))
+    }
+
+    fn engine_key(self) -> Bytes {
+        let mut key = Vec::with_capacity(9);
+        key.put_u8(RECEIPTS);
+        key.put_u64(self.0);
+        key.into()
+    }
+}
+
+/// The record of an operation that a replica holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Receipt {
+    /// Which operation.
+    pub id: ReceiptId,
+    /// A version that contains it.
+    pub dot: Dot,
+    /// The timestamp of that version.
+    pub written: Hlc,
+}
+
+impl Receipt {
+    fn change(&self) -> Change {
+        let Self { id, dot: Dot { node, incarnation, counter }, written } = self;
+        let mut value = Vec::with_capacity(24);
+        [node.0, incarnation.0, *counter].into_iter().for_each(|number| put_varint(&mut value, number));
+        value.put_u64(written.0);
+        Change::Put { table: Table::Digests, key: id.engine_key(), value: value.into() }
+    }
+
+    /// Reads the stored form back. `None` when the bytes are not one.
+    #[must_use]
+    pub fn decode(mut key: &[u8], value: &[u8]) -> Option<Self> {
+        if key.len() != 9 || key.get_u8() != RECEIPTS {
+            return None;
+        }
+        let mut value = Bytes::copy_from_slice(value);
+        let mut number = || get_varint(&mut value).ok();
+        let dot = Dot { node: NodeId(number()?), incarnation: Incarnation(number()?), counter: number()? };
+        let written = Hlc(value.try_get_u64().ok()?);
+        (!value.has_remaining()).then_some(Self { id: ReceiptId(key.get_u64()), dot, written })
+    }
+}
+
+/// The receipt of an operation, if this replica has one.
+///
+/// # Errors
+/// When the store can't read.
+pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreError> {
+    let key = id.engine_key();
+    Ok(store.get(Table::Digests, &key)?.and_then(|value| Receipt::decode(&key, &value)))
+}
+
+/// The changes that store these receipts, and that remove some of the expired ones.
+#[must_use]
+pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
+    let Some(first) = receipts.first() else { return Vec::new() };
+    let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
+    let (mut looks, mut changes) = (LOOKS * (receipts.len() + 1), Vec::new());
+    // If the store can't read, the next commit removes them.
+    let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
+        match Receipt::decode(key, value) {
+            Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
+            Some(old) if old.written.ms() > now_ms || old.written.ms() + STRANGE_MS < now_ms => {
+                changes.push(Receipt { written: Hlc::from_ms(now_ms), ..old }.change());
+            }
+            _ => changes.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) }),
+        }
+        looks -= 1;
+        if looks == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    changes.extend(receipts.iter().map(Receipt::change));
+    changes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::port::{Durability, Read};
+    use crate::testing::{Disk, key};
+    use proptest::prelude::*;
+
+    fn receipt(id: u64, ms: u64) -> Receipt {
+        let dot = Dot { node: NodeId(1), incarnation: Incarnation(2), counter: ms };
+        Receipt { id: ReceiptId(id), dot, written: Hlc::from_ms(ms) }
+    }
+
+    fn stored(disk: &Disk) -> usize {
+        let mut count = 0;
+        let visit = &mut |_: &[u8], _: &[u8]| {
+            count += 1;
+            ControlFlow::Continue(())
+        };
+        disk.scan(Table::Digests, &[RECEIPTS], Some(&[RECEIPTS + 1]), visit).unwrap();
+        count
+    }
+
+    proptest! {
+        #[test]
+        fn a_receipt_reads_back(id: u64, node: u64, incarnation: u64, counter: u64, written: u64) {
+            let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
+            let receipt = Receipt { id: ReceiptId(id), dot, written: Hlc(written) };
+            let Change::Put { key, value, .. } = receipt.change() else { panic!("it is stored") };
+            prop_assert_eq!(Receipt::decode(&key, &value), Some(receipt));
+            prop_assert_eq!(Receipt::decode(&key, &value[1..]).filter(|other| *other == receipt), None);
+        }
+
+        #[test]
+        fn other_bytes_are_no_receipt_and_no_panic(key: Vec<u8>, value: Vec<u8>) {
+            let _ = Receipt::decode(&key, &value);
+        }
+    }
+
+    /// Replicas store these bytes: later releases must read them.
+    #[test]
+    fn the_stored_form_never_changes() {
+        let dot = Dot { node: NodeId(300), incarnation: Incarnation(2), counter: 5 };
+        let receipt = Receipt { id: ReceiptId(0x0102_0304_0506_0708), dot, written: Hlc(0x0192_5D3A_7F00_0001) };
+        let Change::Put { table, key, value } = receipt.change() else { panic!("it is stored") };
+        assert_eq!(table, Table::Digests);
+        assert_eq!(key[..], [7, 1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(value[..], [0xAC, 2, 2, 5, 0x01, 0x92, 0x5D, 0x3A, 0x7F, 0, 0, 1]);
+        assert_eq!(Receipt::decode(&key, &value), Some(receipt));
+    }
+
+    #[test]
+    fn the_id_depends_on_the_request_the_key_and_the_operation() {
+        let (a, b) = (key("a"), key("b"));
+        let ids = [(1, &a, "add 1"), (2, &a, "add 1"), (1, &b, "add 1"), (1, &a, "add 2")];
+        let ids: std::collections::BTreeSet<ReceiptId> =
+            ids.iter().map(|(request, key, text)| ReceiptId::of(*request, key, text.as_bytes())).collect();
+        assert_eq!(ids.len(), 4);
+    }
+
+    /// At a steady rate the number of receipts stays near what the rate and the time they are kept ask for.
+    #[test]
+    fn expired_receipts_go_with_later_commits() {
+        let (disk, per_minute, mut most) = (Disk::default(), 50, 0);
+        for i in 0..60 * per_minute {
+            let new = receipt(xxh3_64_with_seed(b"", i), 60_000 * i / per_minute);
+            disk.apply_all(changes(&disk, &[new]));
+            assert_eq!(find(&disk, new.id).unwrap(), Some(new));
+            most = most.max(stored(&disk) as u64);
+        }
+        let kept = per_minute * KEPT_MS / 60_000;
+        assert!((kept..kept * 3 / 2).contains(&most), "{most} stored, {kept} needed");
+    }
+
+    #[test]
+    fn receipts_outlive_clocks_that_are_set() {
+        let disk = Disk::default();
+        let (first, year_ms) = (receipt(10, 100_000_000), 31_536_000_000);
+        disk.apply_all(changes(&disk, &[first]));
+        for ms in [100_000_000 + year_ms, 100_000_100] {
+            disk.apply_all(changes(&disk, &[receipt(9, ms)]));
+            let known = find(&disk, first.id).unwrap().expect("it is still there");
+            assert_eq!((known.dot, known.written), (first.dot, Hlc::from_ms(ms)));
+        }
+    }
+
+    impl Disk {
+        fn apply_all(&self, batch: Vec<Change>) {
+            self.apply(batch, Durability::Os).unwrap();
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! The data model: identifiers, clocks, versions, causal contexts and records.
+
+pub mod id;
+pub mod limits;
+pub mod time;
+pub mod version;
+pub mod context;
+pub mod record;

@@ -1,0 +1,118 @@
+//! Records that anti-entropy repairs again and again, although no client writes them.
+//!
+//! If a resolver does not give the same result on two owners, each of them rejects what the other one keeps. Then every
+//! comparison finds the same difference. This remembers a bounded number of received records, and counts how often the
+//! same one comes again.
+
+use crate::model::id::Key;
+use crate::model::record::Record;
+use crate::model::time::MonoUs;
+use crate::node::Node;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Keys that are remembered.
+const KEYS_MAX: u64 = 512;
+/// An owner that has just joined, or lost its disk, gets the same record from several owners.
+const TIMES_MIN: u32 = 5;
+/// A key is forgotten if its record did not come again within so many periods of anti-entropy.
+const PERIODS: u64 = 4;
+
+/// A record as another owner sent it.
+#[derive(Debug)]
+struct Received {
+    key: Key,
+    digest: u64,
+    times: u32,
+    at: MonoUs,
+    is_told: bool,
+}
+
+impl Received {
+    fn is_disputed(&self) -> bool {
+        self.times >= TIMES_MIN
+    }
+}
+
+/// What was received lately, by a hash of the key.
+#[derive(Debug, Default)]
+pub(super) struct Disputes(BTreeMap<u64, Received>);
+
+impl Disputes {
+    /// Another owner sent this record, because this one holds something else.
+    pub(super) fn note(&mut self, now: MonoUs, period_us: u64, key: &Key, record: &Record) {
+        let (place, digest) = (xxh3_64(&key.partition_key) % KEYS_MAX, record.digest());
+        let new = || Received { key: key.clone(), digest, times: 0, at: now, is_told: false };
+        let received = self.0.entry(place).or_insert_with(new);
+        if received.key != *key && now < received.at + PERIODS * period_us {
+            return;
+        }
+        if (&received.key, received.digest) != (key, digest) {
+            *received = new();
+        }
+        (received.times, received.at) = (received.times.saturating_add(1), now);
+    }
+}
+
+impl Node {
+    /// Keys on which owners do not agree, whatever they compare.
+    #[must_use]
+    pub fn disputed_keys(&self, now: MonoUs) -> Vec<Key> {
+        let forget_us = PERIODS * self.limits.sync_period_ms * 1_000;
+        let lasts = |received: &&Received| received.is_disputed() && now < received.at + forget_us;
+        self.anti_entropy.disputes.0.values().filter(lasts).map(|received| received.key.clone()).collect()
+    }
+
+    /// Those of them that this has not returned yet.
+    pub fn take_disputed_keys(&mut self) -> Vec<Key> {
+        let disputed = self.anti_entropy.disputes.0.values_mut().filter(|received| received.is_disputed());
+        let news = disputed.filter(|received| !received.is_told);
+        news.map(|received| {
+            received.is_told = true;
+            received.key.clone()
+        })
+        .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::time::Hlc;
+    use crate::testing::{key, version};
+
+    const PERIOD_US: u64 = 1_000;
+
+    fn record(counter: u64) -> Record {
+        Record::of(version(1, counter, Hlc(counter), Some("v")))
+    }
+
+    fn times(disputes: &Disputes) -> Vec<u32> {
+        disputes.0.values().map(|received| received.times).collect()
+    }
+
+    #[test]
+    fn only_the_same_record_again_and_again_is_a_dispute() {
+        let mut disputes = Disputes::default();
+        for i in 0..u64::from(TIMES_MIN) {
+            disputes.note(i * PERIOD_US, PERIOD_US, &key("a"), &record(7));
+        }
+        assert!(disputes.0.values().all(Received::is_disputed));
+        disputes.note(6 * PERIOD_US, PERIOD_US, &key("a"), &record(8));
+        assert_eq!(times(&disputes), [1], "somebody wrote it");
+    }
+
+    #[test]
+    fn a_key_keeps_its_place_until_it_is_forgotten() {
+        let mut disputes = Disputes::default();
+        let place = |name: &str| xxh3_64(name.as_bytes()) % KEYS_MAX;
+        let other = (0..).map(|i| alloc::format!("b{i}")).find(|name| place(name) == place("a")).unwrap();
+        disputes.note(0, PERIOD_US, &key("a"), &record(7));
+        disputes.note(1, PERIOD_US, &key(&other), &record(7));
+        disputes.note(2, PERIOD_US, &key("a"), &record(7));
+        assert_eq!(times(&disputes), [2]);
+        disputes.note(2 + PERIODS * PERIOD_US, PERIOD_US, &key(&other), &record(7));
+        assert_eq!(times(&disputes), [1]);
+    }
+}

@@ -1,0 +1,104 @@
+//! What anti-entropy has to do, and when.
+
+use super::{Pair, ROUNDS_MAX, UNDER_WAY, Waits};
+use crate::model::time::MonoUs;
+use crate::node::background::agenda::{self, Due};
+use crate::node::{Node, Step};
+use crate::protocol::message::Tag;
+
+#[derive(Debug)]
+enum Task {
+    /// Send the question that had to wait for bytes.
+    Ask(Tag),
+    /// End a comparison that had no answer in time.
+    GiveUp(Tag),
+    /// Compare a partition with an owner that lacks writes.
+    CompareMissing(Pair),
+    /// Compare what an operator asked for: the one at this place among the demands.
+    CompareDemanded(usize),
+    /// Compare a partition with an owner because its period is over.
+    ComparePeriodic { due: MonoUs, pair: Pair },
+}
+
+impl Node {
+    /// All that anti-entropy has to do. Of the tasks that are due, the first in the list is done first.
+    fn sync_agenda(&self) -> impl Iterator<Item = Due<Task>> {
+        let sync = &self.anti_entropy;
+        let within_budget = sync.budget.ready_at(self.limits.sync_bytes_per_second);
+        let running = sync.running.iter().map(move |(tag, running)| match running.waits {
+            Waits::Budget(_) => Due { at: within_budget, task: Task::Ask(*tag) },
+            Waits::Disk(_) | Waits::Answer(_) => Due { at: running.deadline, task: Task::GiveUp(*tag) },
+        });
+        running.chain(self.next_comparisons().into_iter().flatten())
+    }
+
+    /// Comparisons that may begin; `None`: as many go on as may.
+    fn next_comparisons(&self) -> Option<impl Iterator<Item = Due<Task>>> {
+        let sync = &self.anti_entropy;
+        if sync.running.len() >= self.limits.sync_sessions_max {
+            return None;
+        }
+        let missing = self.sync_missing_next().map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
+        let demands = sync.demands.ripe(|pair| self.is_ripe(pair));
+        let demanded = demands.map(|(place, at)| Due { at, task: Task::CompareDemanded(place) });
+        let periodic = sync.due.first().map(|(at, pair)| {
+            let task = Task::ComparePeriodic { due: *at, pair: *pair };
+            Due { at: *at, task }
+        });
+        Some(missing.into_iter().chain(demanded).chain(periodic))
+    }
+
+    /// When [`Self::sync_tick`] has something to do.
+    pub(crate) fn sync_wake(&self) -> Option<MonoUs> {
+        agenda::next_wake(self.sync_agenda())
+    }
+
+    /// Does what is due.
+    pub(crate) fn sync_tick(&mut self, step: &mut Step<'_>) {
+        self.sync_missing(step.now.mono_us);
+        while let Some(task) = self.sync_due(step.now.mono_us) {
+            self.sync_do(step, task);
+        }
+    }
+
+    fn sync_due(&self, now: MonoUs) -> Option<Task> {
+        agenda::next_due(self.sync_agenda(), now)
+    }
+
+    fn sync_do(&mut self, step: &mut Step<'_>, task: Task) {
+        match task {
+            Task::Ask(tag) => {
+                let running = self.anti_entropy.running.get_mut(&tag);
+                let waits = running.map(|running| core::mem::replace(&mut running.waits, Waits::Disk(0)));
+                if let Some(Waits::Budget(ask)) = waits {
+                    self.sync_ask(step, tag, ask);
+                }
+            }
+            Task::GiveUp(tag) => self.sync_failed(step, tag),
+            Task::CompareMissing(pair) => {
+                self.anti_entropy.missing.set(pair, UNDER_WAY);
+                self.sync_start(step, pair, Some(ROUNDS_MAX));
+            }
+            Task::CompareDemanded(place) => self.sync_start_demanded(step, place),
+            Task::ComparePeriodic { due, pair } => {
+                self.anti_entropy.due.remove(&(due, pair));
+                if self.is_linked(pair.1) && self.is_ripe(&pair) {
+                    self.sync_start(step, pair, None);
+                } else {
+                    self.sync_later(step, pair);
+                }
+            }
+        }
+    }
+
+    fn sync_start_demanded(&mut self, step: &mut Step<'_>, place: usize) {
+        let Some((pair, rounds)) = self.anti_entropy.demands.take(place) else { return };
+        if self.is_linked(pair.1) {
+            self.sync_start(step, pair, Some(rounds));
+            return;
+        }
+        self.anti_entropy.figures.failed += 1;
+        self.anti_entropy.figures.given_up += 1;
+        self.sync_missing_ended(step.now.mono_us, pair, false);
+    }
+}

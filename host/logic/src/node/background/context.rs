@@ -1,0 +1,36 @@
+//! What a background activity of this node knows of the rest of it.
+
+use crate::cluster::State;
+use crate::model::id::{NodeId, PartitionId};
+use crate::model::limits::Limits;
+use crate::model::time::Now;
+use crate::node::Peer;
+use crate::node::serial::Serial;
+use alloc::collections::{BTreeMap, BTreeSet};
+
+/// An activity changes nothing of the node but the counter: it answers with actions, which the node carries out.
+#[derive(Debug)]
+pub(crate) struct NodeContext<'a> {
+    pub(crate) now: Now,
+    pub(crate) me: NodeId,
+    pub(crate) limits: &'a Limits,
+    pub(crate) state: &'a State,
+    pub(crate) peers: &'a BTreeMap<NodeId, Peer>,
+    pub(crate) serial: &'a mut Serial,
+}
+
+impl NodeContext<'_> {
+    /// Whether messages can be sent to this node now.
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.linked)
+    }
+
+    /// The other owners of a partition, without those that were declared dead. None if this node is no owner.
+    pub(crate) fn other_owners(&self, partition: PartitionId) -> BTreeSet<NodeId> {
+        let owners = self.state.all_owners(partition, self.state.widest());
+        if !owners.contains(&self.me) {
+            return BTreeSet::new();
+        }
+        owners.into_iter().filter(|owner| *owner != self.me && self.state.has_living(*owner)).collect()
+    }
+}

@@ -1,0 +1,479 @@
+//! One partition comes, another one goes: step by step, in a town of a few nodes. Under faults: `tests/sim`.
+
+use super::*;
+use crate::cluster::{Copies, Keyspace, Standing, Wish};
+use crate::model::context::Context;
+use crate::model::id::Key;
+use crate::model::limits::Limits;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::node::test_cluster::Town;
+use crate::port::{Durability, Read as _, StoreError, Table};
+use crate::protocol::answer::Answer;
+use crate::protocol::event::{Input, Ticket};
+use crate::protocol::job::{Outcome, WriteJob};
+use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::replica::absorb;
+use crate::testing::{FIRST, LWW, PARTITION_BITS, Rules, job, key, version};
+use bytes::Bytes;
+
+fn limits() -> Limits {
+    Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, move_keep_ms: 0, ..Limits::default() }
+}
+
+const KEYS: u64 = 60;
+
+fn name(i: u64) -> String {
+    format!("key {i}")
+}
+
+/// Three nodes that hold the same, and a fourth one that shall own its share.
+fn growing() -> Town {
+    growing_within(&limits())
+}
+
+fn growing_within(limits: &Limits) -> Town {
+    let mut town = Town::new(limits);
+    for i in 0..KEYS {
+        (1..=3).for_each(|id| town.write(id, &name(i), 10 + i));
+    }
+    town.join(4, limits);
+    town
+}
+
+/// Longer than a change takes.
+const KEPT_MS: u64 = 60_000;
+
+/// Four nodes, of which three still have what the fourth owns now.
+fn grown() -> Town {
+    let mut town = growing_within(&Limits { move_keep_ms: KEPT_MS, ..limits() });
+    for id in 1..=3 {
+        town.repair(id);
+        town.pass(1_000);
+    }
+    assert!(town.are_equal());
+    town.lead();
+    town.pass(10_000);
+    assert_eq!(town.state.change, None);
+    for (id, (node, _)) in town.nodes.iter().filter(|(id, _)| id.0 != 4) {
+        let moves = node.moves();
+        assert!(!moves.is_empty() && moves.iter().all(|one| one.phase == Phase::Kept), "{id}: {moves:?}");
+    }
+    town
+}
+
+fn owners(town: &Town, key: &Key) -> Vec<NodeId> {
+    town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all()
+}
+
+/// Who holds a record of `key`.
+fn holders(town: &Town, key: &Key) -> Vec<NodeId> {
+    town.nodes.keys().copied().filter(|id| !town.disk(id.0).record(key).is_empty()).collect()
+}
+
+fn check_everything_is_where_it_belongs(town: &Town) {
+    for i in 0..KEYS {
+        let (key, mut owners) = (key(&name(i)), owners(town, &key(&name(i))));
+        owners.sort();
+        assert_eq!(holders(town, &key), owners, "{key:?}");
+    }
+    for (id, (node, disk)) in &town.nodes {
+        assert_eq!(node.moves(), [], "{id}");
+        let (said, is) = (disk.digests(|digests| digests.held()), disk.recomputed().held());
+        assert_eq!(said, is, "{id}: sums of what is not there");
+    }
+}
+
+#[test]
+fn a_node_that_joins_fetches_its_share_and_the_others_drop_what_they_lost() {
+    let mut town = growing();
+    town.lead();
+    town.pass(10_000);
+    assert_eq!(town.state.change, None);
+    assert_eq!(town.state.ring.as_ref().map(|ring| ring.owned_by(NodeId(4), 3)), Some(12));
+    check_everything_is_where_it_belongs(&town);
+}
+
+/// Engines rewrite what lies around removed keys: each part of the disk once, if they go in order.
+#[test]
+fn a_disk_drops_one_partition_after_the_other_in_the_order_of_keys() {
+    let mut town = growing();
+    town.drops = Some(Vec::new());
+    town.lead();
+    town.pass(10_000);
+    let mut order: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
+    loop {
+        let drops = town.drops.replace(Vec::new()).unwrap();
+        let nodes: BTreeSet<NodeId> = drops.iter().map(|(node, ..)| *node).collect();
+        assert_eq!(nodes.len(), drops.len(), "one at a time: {drops:?}");
+        if drops.is_empty() {
+            break;
+        }
+        for (node, partition, done) in drops {
+            order.entry(node).or_default().push(partition);
+            town.feed(node, Input::Done(done));
+        }
+    }
+    assert_eq!(order.len(), 3);
+    assert!(order.values().all(|partitions| partitions.is_sorted() && partitions.len() > 1), "{order:?}");
+    town.pass(10_000);
+    check_everything_is_where_it_belongs(&town);
+}
+
+#[test]
+fn a_change_that_is_taken_back_moves_only_what_was_written_meanwhile() {
+    let mut town = grown();
+    let key = (0..KEYS).map(|i| key(&name(i))).find(|key| owners(&town, key).contains(&NodeId(4))).unwrap();
+    let value = Bytes::from_static(b"new");
+    let put = Request::new(Operation::Put { key: key.clone(), value });
+    town.feed(NodeId(4), Input::Client { ticket: Ticket(7), request: put });
+    town.deliver();
+    let new = town.disk(4).record(&key).latest();
+    let received = |town: &Town| (1..=3).map(|id| town.figures(id).records_received).sum::<u64>();
+    let before = received(&town);
+    town.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None });
+    town.lead();
+    town.pass(10_000);
+    assert!(town.state.removed.contains_key(&NodeId(4)), "{:?}", town.state.change);
+    assert_eq!(received(&town) - before, 1, "the others were there");
+    town.nodes.remove(&NodeId(4));
+    assert!((1..=3).all(|id| town.disk(id).record(&key).latest() == new));
+    check_everything_is_where_it_belongs(&town);
+    town.pass(2 * KEPT_MS);
+    check_everything_is_where_it_belongs(&town);
+}
+
+#[test]
+fn what_others_own_goes_when_its_time_is_over_or_the_disk_is_full() {
+    let mut town = grown();
+    town.disk(1).fail(Some(StoreError::Full("no room".into())));
+    town.pass(2_000);
+    town.disk(1).fail(None);
+    town.pass(3_000);
+    let left: Vec<bool> = (1..=3).map(|id| town.nodes[&NodeId(id)].0.moves().is_empty()).collect();
+    assert_eq!(left, [true, false, false], "only the first one needed the room");
+    town.pass(KEPT_MS);
+    check_everything_is_where_it_belongs(&town);
+}
+
+#[test]
+fn a_node_that_leaves_hands_over_what_only_it_holds_and_says_so_last() {
+    let mut town = growing();
+    town.lead();
+    town.pass(10_000);
+    let lonely = (0..KEYS).map(|i| key(&name(i))).find(|key| owners(&town, key).contains(&NodeId(4))).unwrap();
+    let text = String::from_utf8(lonely.partition_key.to_vec()).unwrap();
+    town.write(4, &text, 9_000);
+    town.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None });
+    town.lead();
+    town.pass(20_000);
+    assert!(town.state.removed.contains_key(&NodeId(4)), "{:?}", town.state.change);
+    let latest = |id: &NodeId| town.disk(id.0).record(&lonely).latest().map(|written| written.0);
+    let know = owners(&town, &lonely).iter().filter(|id| latest(id) == Some(9_000)).count();
+    assert!(know >= 2, "W owners at least hold what one alone had written");
+    assert!(holders(&town, &lonely).contains(&NodeId(4)), "nobody waits until it has removed what goes with it");
+}
+
+/// A keyspace shall have another number of copies.
+fn alter(town: &mut Town, keyspace: KeyspaceId, copies: u8) {
+    let Copies { n, r, w } = Copies::usual(copies);
+    let keyspace = Keyspace { n, r, w, ..town.state.keyspaces[&keyspace].clone() };
+    town.apply(&Entry::AlterKeyspace { keyspace });
+}
+
+/// A write of some time ago that only node 4 has.
+fn write_alone(town: &Town, key: &Key, at: u64) {
+    let version = Version { epoch: Epoch(town.state.epoch.0 - 3), ..version(4, at, Hlc(at), Some("v")) };
+    let jobs = [WriteJob { fresh: false, ..job(key, version) }];
+    assert_eq!(absorb(town.disk(4).ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
+}
+
+/// Node 4 owns all keys of [`LWW`] that are returned, and begins to drop those of [`FIRST`] in the same partitions, as
+/// that keyspace has fewer copies now. Disks are done when [`drops`] says so.
+fn narrowing() -> (Town, Vec<Key>) {
+    let mut town = growing();
+    town.lead();
+    town.pass(10_000);
+    let first = |key: &Key| owners(&town, key)[0] == NodeId(4);
+    let keys = (0..KEYS).map(|i| key(&name(i))).filter(|key| owners(&town, key).contains(&NodeId(4)) && !first(key));
+    let keys: Vec<Key> = keys.collect();
+    let partitions: BTreeSet<PartitionId> = keys.iter().map(|key| key.place(PARTITION_BITS).partition).collect();
+    let narrow = (0..KEYS).map(|i| Key { keyspace: FIRST, ..key(&name(i)) });
+    for key in narrow.filter(|key| partitions.contains(&key.place(PARTITION_BITS).partition)) {
+        write_alone(&town, &key, 8_000);
+    }
+    town.drops = Some(Vec::new());
+    alter(&mut town, FIRST, 1);
+    town.lead();
+    town.pass(10_000);
+    (town, keys)
+}
+
+/// What nodes drop is done; of node 4 there is another part, unless it may drop `all`.
+fn drops(town: &mut Town, all: bool) {
+    for (node, partition, mut done) in core::mem::take(town.drops.as_mut().unwrap()) {
+        if node == NodeId(4) && !all {
+            done.outcome = Outcome::Moved(MoveOutcome::Dropped { records: 1, next: Some(partition.engine_keys().0) });
+        }
+        town.feed(node, Input::Done(done));
+    }
+}
+
+fn check_that_owners_have(town: &Town, key: &Key, at: u64) {
+    let knows = |id: &&NodeId| town.disk(id.0).record(key).latest().is_some_and(|latest| latest.0 == at);
+    assert!(owners(town, key).iter().filter(knows).count() >= 2, "only node 4 has {key:?}");
+}
+
+#[test]
+fn a_node_that_leaves_while_it_drops_a_part_of_a_partition_hands_over_what_is_left_of_it() {
+    let (mut town, keys) = narrowing();
+    town.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None });
+    town.lead();
+    // It removes that in parts, and sees between them what else is there.
+    for _ in 0..100 {
+        town.pass(100);
+        drops(&mut town, false);
+    }
+    assert!(town.state.members.contains_key(&NodeId(4)), "it is still at it");
+    keys.iter().for_each(|key| write_alone(&town, key, 9_000));
+    for _ in 0..200 {
+        drops(&mut town, true);
+        town.pass(100);
+    }
+    assert!(town.state.removed.contains_key(&NodeId(4)), "{:?}", town.nodes[&NodeId(4)].0.moves());
+    let first = keys.iter().min_by_key(|key| key.place(PARTITION_BITS)).unwrap();
+    check_that_owners_have(&town, first, 9_000);
+}
+
+/// Node 4 loses some of `keys` by a change that is due, while it drops something else.
+fn check_that_what_is_lost_is_handed_over(mut town: Town, keys: &[Key]) {
+    town.lead();
+    for _ in 0..100 {
+        if town.state.change.is_some() {
+            drops(&mut town, false);
+            town.pass(100);
+        }
+    }
+    assert_eq!(town.state.change, None);
+    let lost: Vec<&Key> = keys.iter().filter(|key| !owners(&town, key).contains(&NodeId(4))).collect();
+    assert!(!lost.is_empty());
+    lost.iter().for_each(|key| write_alone(&town, key, 9_000));
+    drops(&mut town, false);
+    for _ in 0..200 {
+        drops(&mut town, true);
+        town.pass(100);
+    }
+    lost.iter().for_each(|key| check_that_owners_have(&town, key, 9_000));
+}
+
+#[test]
+fn what_is_lost_while_something_else_is_dropped_is_handed_over_first() {
+    let (mut town, keys) = narrowing();
+    town.join(5, &limits());
+    check_that_what_is_lost_is_handed_over(town, &keys);
+}
+
+#[test]
+fn a_keyspace_that_gets_fewer_copies_while_another_one_is_dropped_is_handed_over_first() {
+    let (mut town, keys) = narrowing();
+    alter(&mut town, LWW, 2);
+    check_that_what_is_lost_is_handed_over(town, &keys);
+}
+
+#[test]
+fn a_node_that_was_never_accepted_hands_over_what_it_keeps_for_others_before_it_goes() {
+    let mut town = growing();
+    town.state.members.get_mut(&NodeId(4)).unwrap().standing = Standing::Joining;
+    town.tell();
+    let key = key("kept");
+    let owner = owners(&town, &key)[0];
+    let links = |town: &mut Town, up| {
+        for (a, b) in [(NodeId(4), owner), (owner, NodeId(4))] {
+            town.feed(a, Input::Link { peer: b, up });
+        }
+    };
+    links(&mut town, false);
+    let asker = NodeId(if owner.0 == 1 { 2 } else { 1 });
+    let version = Version { epoch: town.state.epoch, ..version(asker.0, 900, Hlc(900), Some("kept")) };
+    let (past, durability) = (Context::default(), Durability::Sync);
+    let table = town.state.table_digest();
+    let keep = Message::Keep { tag: Tag(1), owner, key: key.clone(), version, past, table, durability };
+    let clock = Hlc::from_ms(town.now.wall_ms).into();
+    town.feed(NodeId(4), Input::Peer { from: asker, clock, message: keep });
+    town.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None });
+    town.lead();
+    town.pass(10_000);
+    assert!(town.state.members.contains_key(&NodeId(4)), "an acknowledged write is on its disk alone");
+    assert!(!holders(&town, &key).contains(&owner));
+    links(&mut town, true);
+    town.pass(10_000);
+    assert!(town.state.removed.contains_key(&NodeId(4)));
+    assert!(holders(&town, &key).contains(&owner));
+}
+
+#[test]
+fn nothing_is_held_before_enough_old_owners_were_compared_with() {
+    let mut town = growing();
+    for (a, b) in [(4, 2), (4, 3)] {
+        town.feed(NodeId(a), Input::Link { peer: NodeId(b), up: false });
+    }
+    town.lead();
+    town.pass(10_000);
+    assert!(town.state.change.as_ref().is_some_and(|change| change.waits.len() == 12), "one old owner is too few");
+    let moves = town.nodes[&NodeId(4)].0.moves();
+    assert_eq!(moves.len(), 12);
+    assert!(moves.iter().all(|one| (one.way, one.compared, one.needed) == (Way::In, 1, 2)), "{moves:?}");
+    let waits = |error: &Option<MoveError>| matches!(error, Some(MoveError::Unreachable(NodeId(2 | 3))));
+    assert!(moves.iter().all(|one| waits(&one.error)), "it says for whom it waits");
+    town.feed(NodeId(4), Input::Link { peer: NodeId(2), up: true });
+    town.pass(10_000);
+    assert_eq!(town.state.change, None);
+    check_everything_is_where_it_belongs(&town);
+}
+
+#[test]
+fn a_disk_that_takes_nothing_holds_nothing() {
+    let mut town = growing();
+    town.disk(4).fail(Some(StoreError::Full("no room".into())));
+    town.lead();
+    town.pass(10_000);
+    assert!(town.state.change.as_ref().is_some_and(|change| change.waits.len() == 12));
+    let moves = town.nodes[&NodeId(4)].0.moves();
+    assert!(moves.iter().any(|one| matches!(one.error, Some(MoveError::Partial(_) | MoveError::Store))), "{moves:?}");
+    town.disk(4).fail(None);
+    town.pass(10_000);
+    check_everything_is_where_it_belongs(&town);
+}
+
+/// A partition that moves from some node to 4: a key in it, and who loses it.
+fn moving(town: &Town) -> (Key, NodeId) {
+    let change = town.state.change.as_ref().expect("a change is under way");
+    let of = |i| {
+        let key = key(&name(i));
+        let tables = town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace);
+        let loses = tables
+            .old
+            .iter()
+            .copied()
+            .find(|node| !change.next.owners(key.place(PARTITION_BITS).partition, 3).contains(node));
+        loses.map(|loses| (key, loses))
+    };
+    (0..KEYS).find_map(of).expect("a key that moves")
+}
+
+#[test]
+fn an_owner_that_lost_a_partition_sends_whoever_asks_as_before_to_the_table_of_now() {
+    let mut town = growing();
+    town.lead();
+    let (key, loser) = moving(&town);
+    let before = town.state.epoch;
+    town.pass(10_000);
+    let current = town.state.epoch;
+    let mut ask = |epoch| {
+        let (clock, mut out) = (Hlc(1).into(), Vec::new());
+        let (node, _) = town.nodes.get_mut(&loser).unwrap();
+        let table = node.tables.of(epoch);
+        let message = Message::Read { tag: Tag(99), key: key.clone(), epoch, table, want: Want::Digest };
+        node.step(town.now, Input::Peer { from: NodeId(4), clock, message }, &Rules::Work, &mut out);
+        out.into_iter().find_map(|effect| match effect {
+            Effect::Send { message: Message::Found { outcome, .. }, .. } => Some(outcome),
+            _ => None,
+        })
+    };
+    let stale = Some(ReadOutcome::StaleEpoch { current });
+    assert_eq!((ask(before), ask(Epoch(current.0 - 1))), (stale.clone(), stale));
+    assert_eq!(ask(current), Some(ReadOutcome::Refused(Refused::NotOwner)));
+}
+
+#[test]
+fn a_write_under_way_when_the_table_changes_is_written_to_both_tables() {
+    let mut town = growing();
+    let value = Bytes::from_static(b"new");
+    let ticket = Ticket(7);
+    let (key, coordinator) = {
+        let mut then = town.state.clone();
+        then.apply(&then.due().unwrap()).unwrap();
+        let moves = |key: &Key| then.tables(key.place(PARTITION_BITS).partition, key.keyspace).next.is_some();
+        let key = (0..KEYS).map(|i| key(&name(i))).find(moves).unwrap();
+        let owner = owners(&town, &key)[0];
+        (key, owner)
+    };
+    let put = Request::new(Operation::Put { key: key.clone(), value });
+    town.feed(coordinator, Input::Client { ticket, request: put });
+    // What it sent as before is answered by owners that know of the change.
+    town.lead();
+    let written = town.replies.iter().find_map(|(to, reply)| match reply {
+        Ok(Answer::Written { written, .. }) if *to == ticket => Some(*written),
+        _ => None,
+    });
+    let written = written.expect("it is acknowledged");
+    let tables = town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace);
+    let holds = |id: &&NodeId| town.disk(id.0).record(&key).latest() == Some(written);
+    assert!(tables.old.iter().filter(holds).count() >= 2);
+    assert!(tables.next.unwrap().iter().filter(holds).count() >= 2);
+}
+
+#[test]
+fn fewer_copies_are_dropped_where_they_are_too_many_and_fetched_again_when_there_shall_be_more() {
+    let mut town = Town::new(&limits());
+    for i in 0..KEYS {
+        (1..=3).for_each(|id| town.write(id, &name(i), 10 + i));
+    }
+    // Disks hear what they are told from now on.
+    town.tell();
+    for n in [2, 3, 1, 3] {
+        alter(&mut town, LWW, n);
+        town.lead();
+        town.pass(20_000);
+        assert_eq!((town.state.change.as_ref(), town.state.keyspaces[&LWW].copies()), (None, Copies::usual(n)));
+        for key in (0..KEYS).map(|i| key(&name(i))) {
+            let (mut owners, holders) = (owners(&town, &key), holders(&town, &key));
+            owners.sort();
+            assert_eq!((holders, owners.len()), (owners, usize::from(n)), "{n} copies of {key:?}");
+        }
+        for (node, _) in town.nodes.values() {
+            assert_eq!(node.moves(), []);
+        }
+    }
+}
+
+#[test]
+fn a_damaged_record_that_only_others_own_is_removed_when_the_scrub_finds_it() {
+    let mut town = Town::new(&limits());
+    town.tell();
+    alter(&mut town, LWW, 2);
+    town.lead();
+    town.pass(20_000);
+    let key = key(&name(1));
+    let owners = owners(&town, &key);
+    let third = (1..=3).find(|id| !owners.contains(&NodeId(*id))).unwrap();
+    town.write(third, &name(1), 10);
+    town.disk(third).damage(&key);
+    town.disk(third).restart();
+    town.tell();
+    let is_there = |town: &Town| {
+        let found = town.disk(third).get(Table::Records, &key.engine_key(PARTITION_BITS));
+        found.unwrap().is_some()
+    };
+    assert!(is_there(&town));
+    town.feed(NodeId(third), Input::Scrub { partition: None });
+    town.pass(20_000);
+    assert!(!is_there(&town));
+}
+
+#[test]
+fn a_node_reports_a_drop_only_when_a_power_cut_can_not_undo_it() {
+    let mut town = Town::new(&limits());
+    town.state.level = crate::cluster::HELD_NAMES_LEVEL;
+    let keyspace = Keyspace { name: "trial".into(), ..town.state.keyspaces[&LWW].clone() };
+    town.apply(&Entry::CreateKeyspace { keyspace });
+    town.disk(3).fail(Some(StoreError::Io("no fsync".into())));
+    town.apply(&Entry::DropKeyspace { keyspace: "trial".into(), seen: None });
+    town.pass(5_000);
+    assert_eq!(town.state.held_names["trial"].waits, [NodeId(3)].into());
+    town.disk(3).fail(None);
+    town.pass(5_000);
+    assert!(town.state.held_names.is_empty());
+}

@@ -1,0 +1,430 @@
+//! When this node reads its own disk to find damaged records, and how it replaces them: the schedule, the bounds, and
+//! the questions to the other owners. [`crate::replica::scrub`] has the rules by which the disk does its part.
+//!
+//! The [`Scrubber`] decides, `schedule` says what is done when, and `actions` is how the node does it.
+
+mod actions;
+mod faults;
+mod fetch;
+mod schedule;
+#[cfg(test)]
+mod tests;
+
+pub use self::faults::{DiskFault, FaultKind};
+
+use self::faults::Faults;
+use self::fetch::Fetch;
+use super::budget::Budget;
+use super::context::NodeContext;
+use crate::index::digest::key_hash;
+use crate::model::id::{BUCKETS, Key, NodeId, PartitionId, Place};
+use crate::model::time::MonoUs;
+use crate::protocol::job::{Checked, JobId, Looked, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::protocol::message::Tag;
+use crate::replica::scrub::SUSPECTS_MAX;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+
+/// Damaged records that wait to be fetched from the other owners. The next pass finds the rest.
+const DAMAGED_KEPT: usize = 1_024;
+/// What a look at the disk costs at least, bytes: it has to find its place.
+const LOOK_BYTES_MIN: usize = 4 << 10;
+
+/// Figures of scrubbing since the start, for metrics and for operators.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ScrubFigures {
+    /// Passes that ended. A pass reads all records of this node once.
+    pub passes: u64,
+    /// Partitions of this node that the present pass has read.
+    pub partitions_done: u64,
+    /// Partitions of this node.
+    pub partitions: u64,
+    /// Partitions that an operator asked for and that are not read yet.
+    pub demanded: u64,
+    /// Records read.
+    pub records: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Records that were found damaged, each once.
+    pub damaged: u64,
+    /// Buckets whose records were not those that were written, although each of them can be read.
+    pub altered: u64,
+    /// Buckets that the engine could not read.
+    pub unreadable: u64,
+    /// Damaged records that were replaced by what the other owners hold.
+    pub mended: u64,
+    /// Damaged records that are not served again yet. They wait for the other owners to answer, or for writes to end
+    /// that those had not received.
+    pub waiting: u64,
+}
+
+/// What the node does for the scrubber.
+#[derive(Debug)]
+enum Action {
+    /// Gives a job to the disk.
+    Disk(ScrubJob),
+    /// Asks these owners what they hold of a damaged record.
+    Fetch { tag: Tag, owners: BTreeSet<NodeId>, key: Key },
+    /// Compares a partition with each of its other owners as soon as that one can be reached.
+    Compare(PartitionId),
+    /// Compares it likewise, and starts comparisons again that are under way: they may have passed the damaged records
+    /// already.
+    CompareAgain(PartitionId),
+    /// Removes what is here of a partition, of keyspaces with so many copies, because other nodes own it. The digests
+    /// leave out damaged records, so that no survey finds them.
+    Leave { partition: PartitionId, copies: u8 },
+}
+
+/// One reading of all records of this node.
+#[derive(Clone, Copy, Debug)]
+struct Pass {
+    next: Place,
+    /// Partitions that are not read to their end.
+    partitions_left: usize,
+}
+
+/// A record that fails its checksum.
+#[derive(Debug)]
+struct Damaged {
+    key: Key,
+    /// When the other owners are asked what they hold of it.
+    fetch_at: MonoUs,
+}
+
+/// A partition with records that are not those that were written. Until it was compared with all other owners, their
+/// records replace those of this node that have the same dot.
+#[derive(Debug)]
+struct Distrust {
+    buckets: BTreeSet<u16>,
+    /// Owners that it was not compared with yet.
+    owners_left: BTreeSet<NodeId>,
+    /// When these are compared with again.
+    retry_at: MonoUs,
+}
+
+/// A record that was restored from other owners while a write acknowledged here may still have been in flight to them.
+/// This node does not serve it until it has been compared again. The store remembers it too: see [`crate::replica::scrub`].
+#[derive(Debug)]
+struct Repaired {
+    key: Key,
+    /// When the last such write has ended; [`MonoUs::MAX`] until this node knows its partitions.
+    writes_end: MonoUs,
+    /// Its partition is being compared with the other owners.
+    is_compared: bool,
+}
+
+/// Finds damaged records on this node's disk, and replaces them.
+#[derive(Debug, Default)]
+pub(crate) struct Scrubber {
+    /// Partitions of this node.
+    owned: BTreeSet<PartitionId>,
+    pass: Option<Pass>,
+    next_pass: MonoUs,
+    /// The last partition of the previous pass: the next pass begins after it. A process that starts draws it at
+    /// random, so that a node that restarts often reads all partitions too.
+    last_read: PartitionId,
+    /// Partitions that an operator asked for, each with the bucket that is read next. The pass waits for them.
+    requested: VecDeque<Place>,
+    /// What an operator asked for has not ended yet.
+    operator_waits: bool,
+    /// Buckets that seemed damaged when they were read while writes went on.
+    suspects: VecDeque<Place>,
+    /// What the disk does now.
+    jobs: BTreeMap<JobId, ScrubWork>,
+    budget: Budget,
+    damaged: VecDeque<Damaged>,
+    fetches: BTreeMap<Tag, Fetch>,
+    distrusted: BTreeMap<PartitionId, Distrust>,
+    repaired: VecDeque<Repaired>,
+    /// Repaired records that lack nothing, which the disk has not been told yet.
+    complete: Vec<Key>,
+    faults: Faults,
+    figures: ScrubFigures,
+}
+
+/// Questions of the rest of the node.
+impl Scrubber {
+    /// For a process that starts, with the records that [`crate::replica::scrub::unsure`] found on its disk.
+    pub(crate) fn new(repaired: Vec<Key>) -> Self {
+        let repaired = repaired.into_iter().map(|key| Repaired { key, writes_end: MonoUs::MAX, is_compared: false });
+        Self { repaired: repaired.collect(), ..Self::default() }
+    }
+
+    /// Whether records of this bucket may be others than those that were written.
+    pub(crate) fn distrusts(&self, place: Place) -> bool {
+        self.distrusted.get(&place.partition).is_some_and(|distrust| distrust.buckets.contains(&place.bucket))
+    }
+
+    /// Whether this record can be read, but may lack a write that this node had acknowledged.
+    pub(crate) fn may_lack_writes(&self, key: &Key) -> bool {
+        self.repaired.iter().any(|repaired| repaired.key == *key) || self.is_replacing(|replaced| replaced == key)
+    }
+
+    /// The same of any record of which `is_there` is true.
+    pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
+        self.repaired.iter().any(|repaired| is_there(&repaired.key)) || self.is_replacing(is_there)
+    }
+
+    /// Whether any record of this partition may lack a write that this node had acknowledged, or can't be read.
+    pub(crate) fn may_lack_writes_in(&self, partition: PartitionId, partition_bits: u8) -> bool {
+        let is_there = |key: &Key| key.place(partition_bits).partition == partition;
+        self.distrusted.contains_key(&partition)
+            || self.damaged.iter().any(|damaged| is_there(&damaged.key))
+            || self.fetches.values().any(|fetch| is_there(&fetch.key))
+            || self.repaired.iter().any(|repaired| is_there(&repaired.key))
+            || self.is_replacing(is_there)
+    }
+
+    fn figures(&self) -> ScrubFigures {
+        let partitions = self.owned.len() as u64;
+        let partitions_left = self.pass.map_or(0, |pass| pass.partitions_left as u64);
+        let replacing = self.jobs.values().filter(|work| matches!(work, ScrubWork::Mend { .. })).count();
+        let waiting = self.damaged.len() + self.fetches.len() + replacing + self.repaired.len();
+        ScrubFigures {
+            partitions,
+            partitions_done: partitions.saturating_sub(partitions_left),
+            demanded: if self.operator_waits { self.requested.len().max(1) as u64 } else { 0 },
+            waiting: waiting as u64,
+            ..self.figures
+        }
+    }
+}
+
+/// Events that the node reports.
+impl Scrubber {
+    /// The ring or the keyspaces may have changed, and with them the partitions of this node.
+    fn cluster_changed(&mut self, node: &mut NodeContext<'_>) {
+        let (state, now) = (node.state, node.now.mono_us);
+        let widest = state.widest();
+        let owned: BTreeSet<_> = state.partitions().filter(|p| state.holds(node.me, *p, widest)).collect();
+        for (partition, distrust) in &mut self.distrusted {
+            // A comparison with a node that left or died never ends. It starts again with the owners that remain.
+            let can_answer = |owner: &NodeId| state.holds(*owner, *partition, widest) && state.has_living(*owner);
+            if !distrust.owners_left.iter().all(can_answer) {
+                distrust.owners_left.clear();
+                distrust.retry_at = now;
+            }
+        }
+        if owned == self.owned {
+            return;
+        }
+        if self.owned.is_empty() {
+            self.next_pass = now + node.serial.random_below(node.limits.scrub_period_ms * 1_000);
+            self.last_read = PartitionId(node.serial.random_below(1 << 16) as u16);
+            let writes_end = now + node.limits.under_way_us();
+            for repaired in &mut self.repaired {
+                repaired.writes_end = repaired.writes_end.min(writes_end);
+            }
+        }
+        self.requested.retain(|place| owned.contains(&place.partition));
+        self.suspects.retain(|place| owned.contains(&place.partition));
+        self.distrusted.retain(|partition, _| owned.contains(partition));
+        let stays = |repaired: &Repaired| owned.contains(&repaired.key.place(state.partition_bits).partition);
+        let gone = self.repaired.iter().filter(|repaired| !stays(repaired));
+        // If such a partition comes back, it is compared with its owners before this node serves it.
+        self.complete.extend(gone.map(|repaired| repaired.key.clone()));
+        self.repaired.retain(stays);
+        self.owned = owned;
+    }
+
+    /// An operator wants this partition read now; `None`: all partitions of this node.
+    fn request(&mut self, partition: Option<PartitionId>) {
+        for owned in &self.owned {
+            let is_wanted = partition.is_none_or(|wanted| wanted == *owned);
+            if is_wanted && !self.requested.iter().any(|place| place.partition == *owned) {
+                self.requested.push_back(Place { partition: *owned, bucket: 0 });
+                self.operator_waits = true;
+            }
+        }
+    }
+
+    fn suspect(&mut self, place: Place) {
+        let is_new = !self.suspects.contains(&place) && self.owned.contains(&place.partition);
+        if is_new && self.suspects.len() < SUSPECTS_MAX {
+            self.suspects.push_back(place);
+        }
+    }
+
+    /// The disk has ended a job.
+    fn job_ended(&mut self, node: &NodeContext<'_>, job: JobId, outcome: ScrubOutcome) -> Option<Action> {
+        match (self.jobs.remove(&job)?, outcome) {
+            (ScrubWork::Look { partition, bucket }, outcome) => {
+                self.look_ended(node, Place { partition, bucket }, outcome);
+                None
+            }
+            (ScrubWork::Check { partition, bucket }, ScrubOutcome::Checked(checked)) => {
+                self.checked(node, Place { partition, bucket }, checked)
+            }
+            (ScrubWork::Check { partition, .. }, ScrubOutcome::Unreadable { bucket }) => {
+                self.add_fault(node, Place { partition, bucket }, None, FaultKind::Unreadable);
+                None
+            }
+            (ScrubWork::Mend { key, .. }, ScrubOutcome::Mended) => {
+                self.replaced(node, key);
+                None
+            }
+            (ScrubWork::Mend { key, .. }, _) => {
+                self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
+                None
+            }
+            // If the disk could not remember that these records are complete, they are compared again after a restart.
+            (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
+        }
+    }
+
+    fn look_ended(&mut self, node: &NodeContext<'_>, place: Place, outcome: ScrubOutcome) {
+        match outcome {
+            ScrubOutcome::Looked(looked) => self.looked(node, place, &looked),
+            ScrubOutcome::Unreadable { bucket } => {
+                self.add_fault(node, Place { bucket, ..place }, None, FaultKind::Unreadable);
+                let next = Some(bucket + 1).filter(|next| u32::from(*next) < BUCKETS);
+                self.looked(node, place, &Looked { next, ..Looked::default() });
+            }
+            // The disk has other trouble: what an operator asked for ends here, and the pass goes on later.
+            _ => {
+                self.requested.clear();
+                self.spend(node, LOOK_BYTES_MIN << 8);
+            }
+        }
+    }
+
+    fn looked(&mut self, node: &NodeContext<'_>, place: Place, looked: &Looked) {
+        for bucket in &looked.suspects {
+            self.suspect(Place { bucket: *bucket, ..place });
+        }
+        self.figures.records += looked.records;
+        self.figures.bytes += looked.bytes;
+        self.spend(node, LOOK_BYTES_MIN.max(looked.bytes as usize));
+        if let Some(requested) = self.requested.front_mut().filter(|requested| **requested == place) {
+            match looked.next {
+                Some(next) => requested.bucket = next,
+                None => drop(self.requested.pop_front()),
+            }
+        } else if let Some(pass) = self.pass.filter(|pass| pass.next == place) {
+            self.pass = self.pass_after(pass, looked.next);
+            if self.pass.is_none() {
+                self.figures.passes += 1;
+                self.last_read = place.partition;
+            }
+        }
+    }
+
+    /// The pass after its partition was read up to `next_bucket`, or to the end; `None`: the pass has ended.
+    fn pass_after(&self, pass: Pass, next_bucket: Option<u16>) -> Option<Pass> {
+        if let Some(bucket) = next_bucket {
+            return Some(Pass { next: Place { bucket, ..pass.next }, ..pass });
+        }
+        let partitions_left = pass.partitions_left.checked_sub(1).filter(|left| *left > 0)?;
+        let partition = self.partition_after(pass.next.partition)?;
+        Some(Pass { next: Place { partition, bucket: 0 }, partitions_left })
+    }
+
+    /// The partition of this node that follows; after the last one comes the first.
+    fn partition_after(&self, partition: PartitionId) -> Option<PartitionId> {
+        let later = (core::ops::Bound::Excluded(partition), core::ops::Bound::Unbounded);
+        self.owned.range(later).next().or_else(|| self.owned.first()).copied()
+    }
+
+    fn checked(&mut self, node: &NodeContext<'_>, place: Place, checked: Checked) -> Option<Action> {
+        self.spend(node, checked.bytes as usize);
+        if checked.differed && checked.damaged.is_empty() {
+            self.add_fault(node, place, None, FaultKind::Altered);
+        }
+        for engine_key in checked.damaged {
+            self.add_fault(node, place, Some(key_hash(&engine_key)), FaultKind::Damaged);
+            if let Some(key) = Key::from_engine_key(&engine_key).filter(|key| !self.is_known_damaged(key)) {
+                self.add_damaged(key, node.now.mono_us);
+            }
+        }
+        checked.differed.then(|| self.distrust(node, place))
+    }
+
+    /// The disk replaced a damaged record by what the other owners hold.
+    fn replaced(&mut self, node: &NodeContext<'_>, key: Key) {
+        self.figures.mended += 1;
+        let hash = key_hash(&key.engine_key(node.state.partition_bits));
+        self.faults.repaired(node.now.wall_ms, |fault| fault.key == Some(hash));
+        let writes_end = node.now.mono_us + node.limits.under_way_us();
+        self.repaired.push_back(Repaired { key, writes_end, is_compared: false });
+    }
+
+    /// A partition was compared with another owner in all its epochs.
+    fn compared(&mut self, node: &NodeContext<'_>, partition: PartitionId, owner: NodeId) {
+        let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
+        distrust.owners_left.remove(&owner);
+        if distrust.owners_left.is_empty() {
+            self.trust(node, partition);
+            let is_there = |fault: &DiskFault| fault.place.partition == partition && fault.kind == FaultKind::Altered;
+            self.faults.repaired(node.now.wall_ms, is_there);
+        }
+    }
+}
+
+/// Changes of state that several events and tasks share.
+impl Scrubber {
+    /// Compares the partition of this bucket with all other owners, and takes their records until that has ended.
+    fn distrust(&mut self, node: &NodeContext<'_>, place: Place) -> Action {
+        let new = || Distrust { buckets: BTreeSet::new(), owners_left: BTreeSet::new(), retry_at: node.now.mono_us };
+        let distrust = self.distrusted.entry(place.partition).or_insert_with(new);
+        distrust.buckets.insert(place.bucket);
+        distrust.owners_left.clear();
+        self.compare(node, place.partition);
+        Action::CompareAgain(place.partition)
+    }
+
+    /// Notes that a distrusted partition is compared now: with the owners that are left, or with all if none is left.
+    fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
+        let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
+        distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
+        if distrust.owners_left.is_empty() {
+            distrust.owners_left = node.other_owners(partition);
+        }
+        // Without another owner there is nothing to compare with.
+        if distrust.owners_left.is_empty() {
+            self.trust(node, partition);
+        }
+    }
+
+    /// The partition was compared with all other owners, so its repaired records lack nothing.
+    fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
+        self.distrusted.remove(&partition);
+        let bits = node.state.partition_bits;
+        let is_complete = |r: &Repaired| r.is_compared && r.key.place(bits).partition == partition;
+        self.complete.extend(self.repaired.iter().filter(|r| is_complete(r)).map(|r| r.key.clone()));
+        self.repaired.retain(|repaired| !is_complete(repaired));
+    }
+
+    fn add_damaged(&mut self, key: Key, fetch_at: MonoUs) {
+        if self.damaged.len() < DAMAGED_KEPT {
+            self.damaged.push_back(Damaged { key, fetch_at });
+        }
+    }
+
+    /// Whether this record is on its way to being replaced.
+    fn is_known_damaged(&self, key: &Key) -> bool {
+        self.damaged.iter().any(|damaged| damaged.key == *key)
+            || self.fetches.values().any(|fetch| fetch.key == *key)
+            || self.is_replacing(|replaced| replaced == key)
+    }
+
+    /// Whether the disk is replacing such a record.
+    fn is_replacing(&self, matches: impl Fn(&Key) -> bool) -> bool {
+        self.jobs.values().any(|work| matches!(work, ScrubWork::Mend { key, .. } if matches(key)))
+    }
+
+    fn add_fault(&mut self, node: &NodeContext<'_>, place: Place, key: Option<u64>, kind: FaultKind) {
+        let fault = DiskFault { place, key, kind, found_ms: node.now.wall_ms, mended_ms: None };
+        if !self.faults.add(fault) {
+            return;
+        }
+        match kind {
+            FaultKind::Damaged => self.figures.damaged += 1,
+            FaultKind::Altered => self.figures.altered += 1,
+            FaultKind::Unreadable => self.figures.unreadable += 1,
+        }
+    }
+
+    fn spend(&mut self, node: &NodeContext<'_>, bytes: usize) {
+        self.budget.spend(node.now.mono_us, bytes, node.limits.scrub_bytes_per_second);
+    }
+}

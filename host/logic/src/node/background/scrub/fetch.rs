@@ -1,0 +1,134 @@
+//! Asks the other owners what they hold of a damaged record, and replaces the record by that.
+
+use super::{Action, Scrubber};
+use crate::model::id::{Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::MonoUs;
+use crate::node::background::context::NodeContext;
+use crate::port::Resolve;
+use crate::protocol::job::ScrubWork;
+use crate::protocol::message::{ReadOutcome, Refused, Tag};
+use crate::replica;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+/// Damaged records that the other owners are asked about at the same time.
+pub(super) const FETCHES_MAX: usize = 8;
+
+/// A question to the other owners about a damaged record.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    pub(super) key: Key,
+    /// Owners that have not answered yet.
+    unanswered: BTreeSet<NodeId>,
+    /// What the others answered.
+    found: Vec<Record>,
+    /// An owner that serves reads has answered. The others may still have to copy the partition: that they hold nothing
+    /// of the record does not prove that there is nothing.
+    is_reliable: bool,
+    /// When the question is given up.
+    pub(super) deadline: MonoUs,
+}
+
+/// An owner's answer.
+#[derive(Debug)]
+pub(super) struct FetchAnswer {
+    pub(super) tag: Tag,
+    pub(super) from: NodeId,
+    pub(super) outcome: ReadOutcome,
+}
+
+impl Scrubber {
+    /// Whether an answer with this tag belongs to a damaged record.
+    pub(crate) fn is_fetching(&self, tag: Tag) -> bool {
+        self.fetches.contains_key(&tag)
+    }
+
+    /// The questions that `peer` has not answered.
+    pub(super) fn unanswered_by(&self, peer: NodeId) -> impl Iterator<Item = (Tag, &Key)> {
+        let waits = move |(_, fetch): &(&Tag, &Fetch)| fetch.unanswered.contains(&peer);
+        self.fetches.iter().filter(waits).map(|(tag, fetch)| (*tag, &fetch.key))
+    }
+
+    /// Asks the other owners about the first damaged record.
+    pub(super) fn start_fetch(&mut self, node: &mut NodeContext<'_>) -> Option<Action> {
+        let key = self.damaged.pop_front()?.key;
+        if node.state.is_dropped(key.keyspace) {
+            // No owner has it any more.
+            return Some(self.disk_job(node, ScrubWork::Mend { key, record: Record::default() }));
+        }
+        let partition = key.place(node.state.partition_bits).partition;
+        let owners = node.state.tables(partition, key.keyspace).all();
+        // A dead owner never answers, and a partition with a damaged record can't move: this node would wait for ever.
+        let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
+        let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
+        if !owners.contains(&node.me) {
+            let copies = node.state.copies_max(key.keyspace);
+            return (copies > 0).then_some(Action::Leave { partition, copies });
+        }
+        // Without another owner the record stays damaged: reads report it, and the next write replaces it.
+        if others.is_empty() {
+            return None;
+        }
+        if !others.iter().all(|owner| node.is_linked(*owner)) {
+            self.fetch_later(node, key);
+            return None;
+        }
+        let tag = node.serial.tag();
+        let deadline = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
+        let fetch =
+            Fetch { key: key.clone(), unanswered: others.clone(), found: Vec::new(), is_reliable: false, deadline };
+        self.fetches.insert(tag, fetch);
+        Some(Action::Fetch { tag, owners: others, key })
+    }
+
+    /// Gives a question up, and repeats it after a pause.
+    pub(super) fn give_up_fetch(&mut self, node: &NodeContext<'_>, tag: Tag) {
+        if let Some(fetch) = self.fetches.remove(&tag) {
+            self.fetch_later(node, fetch.key);
+        }
+    }
+
+    fn fetch_later(&mut self, node: &NodeContext<'_>, key: Key) {
+        self.add_damaged(key, node.now.mono_us + node.limits.hint_retry_ms * 1_000);
+    }
+
+    /// Another owner answers. After the last answer the disk replaces the record.
+    pub(super) fn fetch_answered(
+        &mut self,
+        node: &mut NodeContext<'_>,
+        resolve: &dyn Resolve,
+        answer: FetchAnswer,
+    ) -> Option<Action> {
+        let FetchAnswer { tag, from, outcome } = answer;
+        let fetch = self.fetches.get_mut(&tag)?;
+        let partition = fetch.key.place(node.state.partition_bits).partition;
+        let serves_reads = node.state.tables(partition, fetch.key.keyspace).read.contains(&from);
+        match outcome {
+            ReadOutcome::Record(record) if fetch.unanswered.remove(&from) => {
+                fetch.is_reliable |= serves_reads;
+                fetch.found.push(record);
+            }
+            // The same record is damaged there: that owner has nothing to give.
+            ReadOutcome::Refused(Refused::DamagedRecord) => {
+                fetch.is_reliable |= serves_reads;
+                fetch.unanswered.remove(&from);
+            }
+            ReadOutcome::Record(_) | ReadOutcome::Digest(_) => {}
+            ReadOutcome::Refused(_) | ReadOutcome::StaleEpoch { .. } => {
+                self.give_up_fetch(node, tag);
+                return None;
+            }
+        }
+        if !fetch.unanswered.is_empty() {
+            return None;
+        }
+        let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
+        let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
+        let record = replica::merge(resolve, policy, found);
+        // If no reliable owner answered and nothing was found, the record stays damaged, and reads report it. The next
+        // pass asks again.
+        let may_replace = is_reliable || !record.is_empty();
+        may_replace.then(|| self.disk_job(node, ScrubWork::Mend { key, record }))
+    }
+}

@@ -1,0 +1,134 @@
+//! What the scrubber does, and when.
+
+use super::fetch::FETCHES_MAX;
+use super::{Action, Pass, Scrubber};
+use crate::model::id::{PartitionId, Place};
+use crate::model::limits::Limits;
+use crate::model::time::MonoUs;
+use crate::node::background::agenda::{self, Due};
+use crate::node::background::context::NodeContext;
+use crate::protocol::job::{ScrubJob, ScrubWork};
+use crate::protocol::message::Tag;
+
+#[derive(Debug)]
+enum Task {
+    /// Give up a question that not all owners have answered in time.
+    GiveUpFetch(Tag),
+    /// Ask the other owners about the first damaged record.
+    StartFetch,
+    /// Compare a partition, because it holds distrusted records.
+    Compare(PartitionId),
+    /// Compare the next repaired record, because all writes that it may lack have ended.
+    CompareRepaired,
+    /// Tell the disk which repaired records are complete.
+    TrustComplete,
+    /// Make sure that the first suspect bucket is damaged.
+    CheckSuspect,
+    /// Read the records from this place on.
+    Look(Place),
+    /// Begin to read all records of this node.
+    StartPass,
+}
+
+impl Scrubber {
+    /// All that scrubbing has to do. Of the tasks that are due, the first in the list is done first.
+    fn agenda(&self, limits: &Limits) -> impl Iterator<Item = Due<Task>> {
+        let late = self.fetches.iter().map(|(tag, fetch)| Due { at: fetch.deadline, task: Task::GiveUpFetch(*tag) });
+        let has_room = self.fetches.len() < FETCHES_MAX;
+        let damaged = self.damaged.front().filter(|_| has_room);
+        let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
+        let distrusted = self.distrusted.iter();
+        let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
+        // They are in the order in which their writes end.
+        let repaired = self.repaired.iter().find(|repaired| !repaired.is_compared);
+        let compare_repaired = repaired.map(|r| Due { at: r.writes_end, task: Task::CompareRepaired });
+        let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
+        let read = self.next_read(limits);
+        late.chain(fetch).chain(compare).chain(compare_repaired).chain(trust).chain(read)
+    }
+
+    /// What the disk reads next: what is suspect, what an operator asked for, the pass. It reads one thing at a time.
+    fn next_read(&self, limits: &Limits) -> Option<Due<Task>> {
+        if self.jobs.values().any(|work| matches!(work, ScrubWork::Look { .. } | ScrubWork::Check { .. })) {
+            return None;
+        }
+        if !self.suspects.is_empty() {
+            return Some(Due { at: 0, task: Task::CheckSuspect });
+        }
+        if let Some(place) = self.requested.front() {
+            return Some(Due { at: 0, task: Task::Look(*place) });
+        }
+        let within_budget = self.budget.ready_at(limits.scrub_bytes_per_second);
+        match self.pass {
+            Some(pass) => Some(Due { at: within_budget, task: Task::Look(pass.next) }),
+            None if self.owned.is_empty() => None,
+            None => Some(Due { at: self.next_pass.max(within_budget), task: Task::StartPass }),
+        }
+    }
+
+    /// When [`Self::poll`] has something to do.
+    pub(crate) fn next_wake(&self, limits: &Limits) -> Option<MonoUs> {
+        agenda::next_wake(self.agenda(limits))
+    }
+
+    /// Does what is due, up to the next action that the node has to carry out. `None`: nothing more is due now.
+    pub(super) fn poll(&mut self, node: &mut NodeContext<'_>) -> Option<Action> {
+        while let Some(task) = self.next_due(node) {
+            let action = self.start(node, task);
+            if action.is_some() {
+                return action;
+            }
+        }
+        let is_idle =
+            self.suspects.is_empty() && self.requested.is_empty() && self.jobs.is_empty() && self.fetches.is_empty();
+        self.operator_waits &= !is_idle;
+        None
+    }
+
+    fn next_due(&self, node: &NodeContext<'_>) -> Option<Task> {
+        agenda::next_due(self.agenda(node.limits), node.now.mono_us)
+    }
+
+    fn start(&mut self, node: &mut NodeContext<'_>, task: Task) -> Option<Action> {
+        match task {
+            Task::GiveUpFetch(tag) => {
+                self.give_up_fetch(node, tag);
+                None
+            }
+            Task::StartFetch => self.start_fetch(node),
+            Task::Compare(partition) => {
+                self.compare(node, partition);
+                Some(Action::Compare(partition))
+            }
+            Task::CompareRepaired => {
+                let repaired = self.repaired.iter_mut().find(|repaired| !repaired.is_compared)?;
+                repaired.is_compared = true;
+                let place = repaired.key.place(node.state.partition_bits);
+                Some(self.distrust(node, place))
+            }
+            Task::TrustComplete => {
+                let mut keys = core::mem::take(&mut self.complete);
+                keys.retain(|key| !self.may_lack_writes(key));
+                let is_any = !keys.is_empty();
+                is_any.then(|| self.disk_job(node, ScrubWork::Trust { keys }))
+            }
+            Task::CheckSuspect => {
+                let Place { partition, bucket } = self.suspects.pop_front()?;
+                Some(self.disk_job(node, ScrubWork::Check { partition, bucket }))
+            }
+            Task::Look(Place { partition, bucket }) => Some(self.disk_job(node, ScrubWork::Look { partition, bucket })),
+            Task::StartPass => {
+                let next = Place { partition: self.partition_after(self.last_read)?, bucket: 0 };
+                self.next_pass = node.now.mono_us + node.limits.scrub_period_ms * 1_000;
+                self.pass = Some(Pass { next, partitions_left: self.owned.len() });
+                None
+            }
+        }
+    }
+
+    pub(super) fn disk_job(&mut self, node: &mut NodeContext<'_>, work: ScrubWork) -> Action {
+        let job = node.serial.job();
+        self.jobs.insert(job, work.clone());
+        Action::Disk(ScrubJob { job, work })
+    }
+}

@@ -1,0 +1,175 @@
+//! What a node refuses before anything is done: requests that contradict themselves, the keyspace or a limit.
+
+use super::plugin::quarantine;
+use crate::model::context::Context;
+use crate::model::id::{Key, KeyspaceId};
+use crate::model::time::Now;
+use crate::node::Node;
+use crate::protocol::error::OpError;
+use crate::protocol::operation::{Item, Operation};
+use crate::protocol::page::{Show, Span};
+use crate::protocol::request::Request;
+use alloc::format;
+use bytes::Bytes;
+
+impl Node {
+    /// What can be refused before anything is done.
+    pub(crate) fn check(&self, request: &Request) -> Result<(), OpError> {
+        if self.state.ring.is_none() {
+            let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
+            return Err(OpError::Forming { joined, expected });
+        }
+        let (bytes, operations) = (request.bytes(), request.operation.count());
+        // Alone, a request may exceed either: its own limits bound it, and it could never be served otherwise.
+        let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
+        let running = self.operations();
+        if full || running > 0 && running + operations > self.limits.operations_max {
+            return Err(OpError::Busy { operations: running as u64 });
+        }
+        if request.deadline_ms == Some(0) {
+            return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
+        }
+        match &request.operation {
+            Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
+            Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
+            Operation::Get { key } => self.check_plain(key).and_then(|()| self.check_key(request, key)),
+            Operation::Batch { items } => self.check_batch(request, items, bytes),
+            Operation::Apply { key, operation } => self.check_typed(request, key, ("the operation", operation)),
+            Operation::View { key, question } => self.check_typed(request, key, ("the question", question)),
+            Operation::List(listing) if listing.limit == 0 => {
+                Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
+            }
+            Operation::List(listing) => self.check_span(request, &listing.span, listing.show),
+            Operation::Watch(poll) => self.check_span(request, &poll.span, poll.show),
+        }
+    }
+
+    /// Whether this node may coordinate writes now.
+    pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
+        if self.incarnation.0 == 0 || !self.hears_clocks() {
+            return Err(OpError::NotAdmitted);
+        }
+        self.clock_off(now).map_or(Ok(()), |offset_ms| Err(OpError::ClockOff { offset_ms }))
+    }
+
+    /// Values of data types are changed and asked for by their types alone, and others never.
+    fn check_typed(&self, request: &Request, key: &Key, (what, bytes): (&'static str, &Bytes)) -> Result<(), OpError> {
+        too_large(what, bytes.len(), self.limits.value_bytes_max)?;
+        self.check_key(request, key)?;
+        let keyspace = self.keyspace(key.keyspace)?;
+        if !keyspace.typed() {
+            return Err(OpError::Invalid(format!(
+                "keyspace {:?} has no data type, so it takes only put, get and delete. For other operations create a \
+                 keyspace with a data type: `mks keyspace create NAME --datatype pn-counter`",
+                keyspace.name
+            )));
+        }
+        if request.context.is_some() || request.ttl_ms.is_some() {
+            return Err(OpError::Invalid(
+                "an operation on a data type can't have a context or a lifetime; nothing was done".into(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_batch(&self, request: &Request, items: &[Item], bytes: usize) -> Result<(), OpError> {
+        let limits = &self.limits;
+        too_large("the number of items of a batch", items.len(), limits.batch_items_max)?;
+        too_large("a batch", bytes, limits.batch_bytes_max)?;
+        if items.is_empty() {
+            return Err(OpError::Invalid("the batch is empty".into()));
+        }
+        items.iter().try_for_each(|item| {
+            self.check_write(request, &item.key, item.value.as_ref(), item.context.as_ref())?;
+            self.check_lifetime(&item.key, item.expires_ms)
+        })
+    }
+
+    fn check_write(
+        &self,
+        request: &Request,
+        key: &Key,
+        value: Option<&Bytes>,
+        context: Option<&Context>,
+    ) -> Result<(), OpError> {
+        too_large("the value", value.map_or(0, Bytes::len), self.limits.value_bytes_max)?;
+        self.check_plain(key)?;
+        self.check_key(request, key)?;
+        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))?;
+        match (self.keyspace(key.keyspace)?.causal, context) {
+            (false, Some(_)) => Err(OpError::Invalid(
+                "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \
+                 or create a causal keyspace"
+                    .into(),
+            )),
+            (true, None) if value.is_none() => Err(OpError::ContextNeeded),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a lifetime or a time of expiry where values can have none.
+    fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
+        let keyspace = self.keyspace(key.keyspace)?;
+        if !keyspace.takes_lifetimes() && ms.is_some_and(|ms| ms > 0) {
+            return Err(OpError::Invalid(format!(
+                "keyspace {:?} has the resolver {}, with which an expired value could win over a later one. Nothing \
+                 was written; send the write without a lifetime",
+                keyspace.name, keyspace.resolver
+            )));
+        }
+        Ok(())
+    }
+
+    fn check_plain(&self, key: &Key) -> Result<(), OpError> {
+        let keyspace = self.keyspace(key.keyspace)?;
+        if !keyspace.typed() {
+            return Ok(());
+        }
+        Err(OpError::Invalid(format!(
+            "keyspace {:?} has the data type {}, so it takes no put, get or delete. Change its values with Apply (`mks \
+             apply`), and read them with View (`mks view`)",
+            keyspace.name, keyspace.resolver
+        )))
+    }
+
+    fn check_key(&self, request: &Request, key: &Key) -> Result<(), OpError> {
+        too_large("the partition key", key.partition_key.len(), self.limits.key_bytes_max)?;
+        too_large("the sort key", key.sort_key.len(), self.limits.key_bytes_max)?;
+        if key.partition_key.is_empty() {
+            return Err(OpError::Invalid("the key is empty".into()));
+        }
+        self.check_quorum(request, key.keyspace)
+    }
+
+    fn check_span(&self, request: &Request, span: &Span, show: Show) -> Result<(), OpError> {
+        if span.partition.0 >> self.state.partition_bits != 0 {
+            return Err(OpError::Invalid(format!(
+                "this cluster has no partition {}; nothing was read",
+                span.partition
+            )));
+        }
+        self.check_quorum(request, span.keyspace)?;
+        if show == Show::Values { quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
+    }
+
+    fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
+        self.keyspace(keyspace)?;
+        // While the number of copies changes: what both tables have.
+        let n = self.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
+        if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
+            return Err(OpError::Invalid(format!(
+                "node_confirms can't be {confirms}: this keyspace has {n} owners per key, so ask for 1 to {n}"
+            )));
+        }
+        match request.quorum {
+            Some(quorum) if quorum == 0 || quorum > n => Err(OpError::Invalid(format!(
+                "a quorum can't be {quorum}: this keyspace has {n} owners per key, so ask for 1 to {n}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn too_large(what: &'static str, bytes: usize, max: usize) -> Result<(), OpError> {
+    if bytes > max { Err(OpError::TooLarge { what, bytes: bytes as u64, max: max as u64 }) } else { Ok(()) }
+}

@@ -1,0 +1,333 @@
+//! Retries of operations on data types, through any node.
+//!
+//! An operation that is applied twice counts twice. So before a coordinator applies a retry, it asks all replicas of
+//! the key for a receipt ([`crate::index::receipt`]). One receipt is enough: the operation was applied, and its state is
+//! written once more. If no replica has one, no replica applied it, and the coordinator does.
+//!
+//! A replica that says that it has none also promises to apply no earlier attempt: that one may still be in a queue.
+//! The promise is a *claim*: the timestamp of the attempt that asked last. An attempt with an earlier timestamp ends
+//! without a change. Of several retries at the same time one is applied.
+//!
+//! While a replica does not answer, and no other one has a receipt, the retry waits for it, up to its deadline.
+//!
+//! A request id that is a UUIDv7 says when the client made it. The retry does not wait for a replica that gossip called
+//! dead before that. Such a replica may be cut off or paused, and get an attempt all the same. So a node that was takes
+//! what it has to do then for retries.
+//!
+//! Receipts do not move with a partition, but states do. So for as long as receipts are kept after a change of the
+//! tables, all members are asked: one that owned the partition may have applied the operation. A member that left takes
+//! its receipts with it. It counts as a silent replica for retries of operations that are older than its removal.
+
+use crate::cluster::{Keyspace, State, TableDigest};
+use crate::coordinator::retry::RequestId;
+use crate::index::receipt::{KEPT_MS, ReceiptId};
+use crate::model::context::Context;
+use crate::model::id::{Dot, Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::{Hlc, MonoUs};
+use crate::model::version::Version;
+use crate::node::owner::WriteAsked;
+use crate::node::{Client, JobFor, Kind, Node, Op, Step};
+use crate::port::Durability;
+use crate::protocol::error::OpError;
+use crate::protocol::job::{Apply, Deed};
+use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::request::Request;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A node that did not run for so long was paused, microseconds. Gossip takes longer to call it dead.
+const PAUSE_US: MonoUs = 1_500_000;
+/// For so long after a pause a node takes operations for retries, microseconds: they may have waited in its buffers.
+const WARY_US: MonoUs = 10_000_000;
+/// How long a coordinator waits before it asks a replica again, microseconds.
+const ASK_AGAIN_US: MonoUs = 100_000;
+/// How often a retry may take over from another one that claimed the operation later.
+const CLAIMS_MAX: u8 = 3;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(crate) struct RecallOp {
+    request: Request,
+    key: Key,
+    operation: Bytes,
+    id: ReceiptId,
+    claim: Hlc,
+    claims: u8,
+    /// Replicas that have not answered.
+    open: BTreeSet<NodeId>,
+}
+
+/// What the replicas said about a retried operation.
+#[derive(Clone, Debug)]
+pub(crate) struct Recalled {
+    /// The claim under which it may be applied.
+    pub(crate) claim: Hlc,
+    /// A version that contains the operation, and the record of the replica that has the receipt.
+    pub(crate) known: Option<(Dot, Record)>,
+}
+
+/// The timestamps of the latest attempts that asked this replica. Bounded: the oldest claims are forgotten first.
+#[derive(Debug)]
+pub(crate) struct Claims {
+    max: usize,
+    latest: BTreeMap<ReceiptId, Hlc>,
+    order: VecDeque<ReceiptId>,
+    /// This node's tables, and since when. Before its start others may have been in force.
+    tables: (TableDigest, MonoUs),
+    /// Members that gossip calls dead and members that left lately, and since when.
+    away: BTreeMap<NodeId, MonoUs>,
+    /// When this process ran last, and until when it takes operations for retries.
+    ran: MonoUs,
+    wary_until: MonoUs,
+    /// When a link to another node came up last.
+    linked: MonoUs,
+}
+
+impl Claims {
+    /// Remembers at most `max` claims, and one at least.
+    pub(crate) fn new(max: usize) -> Self {
+        let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
+        let tables = (TableDigest::default(), 0);
+        Self { max: max.max(1), latest, order, tables, away, ran: 0, wary_until: 0, linked: 0 }
+    }
+
+    /// An attempt asks. The error is the claim of a later one.
+    fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
+        match self.latest.insert(id, claim) {
+            Some(latest) if latest > claim => {
+                self.latest.insert(id, latest);
+                return Err(latest);
+            }
+            Some(_) => {}
+            None => self.order.push_back(id),
+        }
+        if self.order.len() > self.max
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.latest.remove(&oldest);
+        }
+        Ok(())
+    }
+
+    /// Whether this attempt may still be applied here.
+    pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
+        self.latest.get(&id).is_none_or(|latest| *latest <= claim)
+    }
+}
+
+/// When a client made a request id, Unix milliseconds, if the id is a UUIDv7.
+const fn made_ms(id: RequestId) -> Option<u64> {
+    let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
+    if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
+}
+
+impl RecallOp {
+    /// The error at the deadline.
+    pub(crate) fn timed_out(&self) -> OpError {
+        OpError::EarlierAttempt { silent: self.open.iter().copied().collect() }
+    }
+}
+
+impl Node {
+    /// The epoch log moved on.
+    pub(crate) fn recall_cluster(&mut self, step: &Step<'_>, before: &State) {
+        // A process that starts does not know when it would have heard of a removal.
+        let (starts, now) = (before.cluster == 0, step.now);
+        let is_past = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
+        let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
+        for node in gone.filter(|node| !starts || !is_past(**node)) {
+            self.claims.away.entry(*node).or_insert(now.mono_us);
+        }
+        let tables = self.tables.of(self.state.epoch);
+        if self.claims.tables.0 != tables {
+            self.claims.tables = (tables, step.now.mono_us);
+        }
+    }
+
+    /// Time passes.
+    pub(crate) fn recall_tick(&mut self, step: &Step<'_>) {
+        let (now, ran) = (step.now.mono_us, self.claims.ran);
+        self.claims.ran = now;
+        if ran != 0 && now > ran + PAUSE_US {
+            self.claims.wary_until = now + WARY_US;
+        }
+        let is_away = |node: &NodeId| *node != self.me && !self.is_alive(*node) && !self.is_linked(*node);
+        let away: BTreeSet<NodeId> = self.state.members.keys().copied().filter(is_away).collect();
+        let left = |node: &NodeId| !self.state.members.contains_key(node);
+        self.claims.away.retain(|node, since| away.contains(node) || left(node) && now < *since + KEPT_MS * 1_000);
+        for node in away {
+            self.claims.away.entry(node).or_insert(now);
+        }
+    }
+
+    /// A link to another node came up.
+    pub(crate) fn recall_link(&mut self, step: &Step<'_>) {
+        self.claims.linked = step.now.mono_us;
+    }
+
+    /// True when other nodes may have taken this one for dead while an operation waited here.
+    fn is_wary(&self, step: &Step<'_>, begun: MonoUs) -> bool {
+        let Claims { ran, wary_until, linked, .. } = self.claims;
+        let resumes = ran != 0 && step.now.mono_us > ran + PAUSE_US;
+        resumes || step.now.mono_us < wary_until || begun < linked
+    }
+
+    /// Who may have applied an operation on this key that a client made at that Unix time, milliseconds.
+    fn may_have_applied(&self, step: &Step<'_>, key: &Key, made_ms: Option<u64>) -> BTreeSet<NodeId> {
+        let partition = key.place(self.state.partition_bits).partition;
+        let mut nodes: BTreeSet<NodeId> = self.state.tables(partition, key.keyspace).all().into_iter().collect();
+        if step.now.mono_us < self.claims.tables.1 + KEPT_MS * 1_000 {
+            nodes.extend(self.state.members.keys());
+        }
+        nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
+        // Clocks may differ, and the client's is one more.
+        let margin_ms = 2 * self.limits.clock_offset_max_ms;
+        let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
+        let is_away = |node: &NodeId| {
+            let since_ms = self.claims.away.get(node).map(|since| step.now.wall_ms.saturating_sub(away_ms(since)));
+            since_ms.zip(made_ms).is_some_and(|(since_ms, made_ms)| since_ms + margin_ms < made_ms)
+        };
+        nodes.retain(|node| !is_away(node));
+        nodes
+    }
+
+    /// The id of an operation whose earlier attempts this node can't judge by itself.
+    pub(crate) fn must_recall(
+        &self,
+        step: &Step<'_>,
+        request: &Request,
+        (key, operation): (&Key, &Bytes),
+        begun: MonoUs,
+    ) -> Option<ReceiptId> {
+        let id = ReceiptId::of(request.request_id?, key, operation);
+        let again = request.retried || self.is_wary(step, begun) || !self.claims.allows(id, Hlc::ZERO);
+        (again && !self.memory.can_answer(request.request_id?)).then_some(id)
+    }
+
+    /// Asks all replicas about an operation, before it is applied or not.
+    pub(crate) fn start_recall(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        request: Request,
+        (key, operation): (Key, Bytes),
+        id: ReceiptId,
+    ) -> Result<(), OpError> {
+        self.check_coordinates(step.now)?;
+        let age_ms = request.request_id.and_then(made_ms).map_or(0, |made| step.now.wall_ms.saturating_sub(made));
+        if age_ms > KEPT_MS {
+            return Err(OpError::Invalid(format!(
+                "the request id is {} minutes old, and owners remember operations for {}: an earlier attempt may have \
+                 been applied. This one changed nothing. Read the value, then send the operation with a new id if \
+                 needed",
+                age_ms / 60_000,
+                KEPT_MS / 60_000
+            )));
+        }
+        let op = RecallOp { request, key, operation, id, claim: Hlc::ZERO, claims: 0, open: BTreeSet::new() };
+        let (tag, bytes) = (self.tag(), op.request.bytes());
+        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Recall(op) });
+        self.claim(step, tag, Hlc::ZERO);
+        Ok(())
+    }
+
+    /// Asks all replicas with a timestamp above `above`, under a new tag: an answer to an earlier claim says nothing
+    /// about this one.
+    fn claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
+        let claim = self.stamp(step.now, above);
+        let Some(mut taken) = self.remove(tag) else { return };
+        if let Kind::Recall(op) = &mut taken.kind {
+            op.open = self.may_have_applied(step, &op.key, op.request.request_id.and_then(made_ms));
+            (op.claim, op.claims) = (claim, op.claims + 1);
+        }
+        let tag = self.tag();
+        self.insert(tag, taken);
+        self.recall_again(step, tag);
+    }
+
+    /// Asks the replicas that have not answered. Some answers are lost, and some replicas were busy.
+    pub(crate) fn recall_again(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get(&tag) else { return };
+        let (key, id, claim) = (op.key.clone(), op.id, op.claim);
+        self.hedges.insert((step.now.mono_us + ASK_AGAIN_US, tag));
+        // Last: its answer may be the end of this claim.
+        let mut replicas: Vec<NodeId> = op.open.iter().copied().collect();
+        replicas.sort_by_key(|replica| *replica == self.me);
+        for replica in replicas {
+            if replica != self.me {
+                self.send(step, replica, Message::Recall { tag, key: key.clone(), id, claim });
+            } else if let Err(outcome) = self.recall_here(step, JobFor::Own(tag), key.clone(), (id, claim)) {
+                self.recalled(step, tag, self.me, &outcome);
+            }
+        }
+    }
+
+    /// A coordinator asks this replica.
+    pub(crate) fn recall_asked(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
+        if let Err(outcome) = self.recall_here(step, JobFor::Peer { node: from, tag }, key, of) {
+            self.send(step, from, Message::Written { tag, outcome });
+        }
+    }
+
+    /// Looks for the receipt behind all writes that this node has given to its disk.
+    fn recall_here(
+        &mut self,
+        step: &mut Step<'_>,
+        whose: JobFor,
+        key: Key,
+        (id, claim): (ReceiptId, Hlc),
+    ) -> Result<(), WriteOutcome> {
+        self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleStamp { latest })?;
+        if self.disk_is_busy() {
+            return Err(WriteOutcome::Refused(Refused::Busy));
+        }
+        // Where the keyspace is not known yet, nothing was applied.
+        let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
+        let policy = policy.ok_or(WriteOutcome::Recalled(None))?;
+        let (dot, epoch) = (Dot::default(), self.state.epoch);
+        let version = Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None };
+        let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
+        let asked = WriteAsked::plain(key, version, Context::default(), false, Durability::Os);
+        self.write_here(step, whose, WriteAsked { apply, receipt: Some(id), ..asked }, policy);
+        Ok(())
+    }
+
+    /// A replica answered. False when no recall has this tag.
+    pub(crate) fn recalled(&mut self, step: &mut Step<'_>, tag: Tag, replica: NodeId, outcome: &WriteOutcome) -> bool {
+        let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get_mut(&tag) else { return false };
+        match outcome {
+            WriteOutcome::Recalled(Some(known)) => self.go_on_recalled(step, tag, Some(known.clone())),
+            WriteOutcome::Recalled(None) => {
+                op.open.remove(&replica);
+                if op.open.is_empty() {
+                    self.go_on_recalled(step, tag, None);
+                }
+            }
+            WriteOutcome::StaleStamp { latest } if op.claims < CLAIMS_MAX => self.claim(step, tag, *latest),
+            WriteOutcome::StaleStamp { .. } => {
+                self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
+            }
+            // It is asked again.
+            _ => {}
+        }
+        true
+    }
+
+    fn go_on_recalled(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
+        let Some(Op { waiter, deadline, kind: Kind::Recall(op), .. }) = self.remove(tag) else { return };
+        let recalled = Recalled { claim: op.claim, known };
+        // From here on it is two operations: its read is one more.
+        let running = self.operations();
+        let begun = if running > 0 && running >= self.limits.operations_max {
+            Err(OpError::Busy { operations: running as u64 })
+        } else {
+            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.operation), Some(recalled))
+        };
+        if let Err(error) = begun {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+}

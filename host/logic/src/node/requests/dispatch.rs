@@ -1,0 +1,162 @@
+//! The entry of every client request: the node checks it, and then coordinates it or forwards it to an owner.
+
+use super::plugin::{Before, PluginCall, unsure};
+use super::write::Update;
+use crate::cluster::Keyspace;
+use crate::coordinator::batch::BatchOp;
+use crate::coordinator::retry::item_id;
+use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::time::Hlc;
+use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::protocol::error::OpError;
+use crate::protocol::operation::{Item, Operation, Target};
+use crate::protocol::page::Span;
+use crate::protocol::request::Request;
+use alloc::collections::BTreeSet;
+use bytes::Bytes;
+
+/// Which node coordinates a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Route {
+    /// This node.
+    Local,
+    /// An owner of this keyspace and partition.
+    Forward((KeyspaceId, PartitionId)),
+}
+
+impl Node {
+    /// Accepts a request of a client, or one that another node has forwarded. The waiter gets exactly one reply.
+    pub(crate) fn ask(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
+        let unknown = self.unknown_before(&request);
+        if let Err(error) = self.check(&request).and_then(|()| self.start(step, waiter, request)) {
+            self.reply(step, waiter, Err(unsure(unknown, error)));
+        }
+    }
+
+    pub(crate) fn keyspace(&self, id: KeyspaceId) -> Result<&Keyspace, OpError> {
+        self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
+    }
+
+    /// Starts a checked request. `Ok` means that the waiter has its reply, or that a running operation will send it.
+    fn start(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
+        let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
+        let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
+        if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())
+            && let Some(place) = request.operation.place(self.state.partition_bits)
+        {
+            request.quorum = session.read_quorum(&self.state, place, request.operation.key(), request.quorum);
+        }
+        if let Route::Forward(place) = self.route(step, waiter, &request)? {
+            return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
+        }
+        let (client, request) = ((waiter, deadline), &request);
+        match &request.operation {
+            Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
+            Operation::Delete { key } => self.start_write(step, client, request, key, Update::Delete),
+            Operation::Get { key } => self.start_get(step, client, request, key),
+            Operation::Apply { key, operation } => self.start_apply(step, client, request, key, operation),
+            Operation::View { key, question } => {
+                self.start_guest(step, client, request.clone(), key.clone(), PluginCall::View(question.clone()))
+            }
+            Operation::Batch { items } => {
+                self.start_batch(step, client, request, items);
+                Ok(())
+            }
+            Operation::List(listing) => self.start_list(step, client, request, listing),
+            Operation::Watch(poll) => self.start_watch(step, client, poll),
+        }
+    }
+
+    /// Chooses the coordinator of a request. A request is forwarded at most once.
+    fn route(&self, step: &Step<'_>, waiter: Waiter, request: &Request) -> Result<Route, OpError> {
+        let is_forwarded = matches!(waiter, Waiter::Peer { .. });
+        match (request.operation.target(), &request.operation) {
+            (Target::Key(key, _), _) => self.route_key(request, key, is_forwarded),
+            (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
+            (Target::Span(span), _) => Ok(self.route_span(span, is_forwarded)),
+            // Each item has its own route.
+            (Target::Items(_), _) => Ok(Route::Local),
+        }
+    }
+
+    fn route_key(&self, request: &Request, key: &Key, is_forwarded: bool) -> Result<Route, OpError> {
+        let (is_causal, reads) = (self.keyspace(key.keyspace)?.policy().causal, request.operation.reads());
+        let place @ (keyspace, partition) = self.place_of(key);
+        let is_owner = self.state.holds(self.me, partition, self.state.copies_max(keyspace));
+        match self.done_before(request, is_owner) {
+            Some(Before::Handed) if !is_forwarded => return Ok(Route::Forward(place)),
+            Some(_) => return Err(self.forward_unknown(request)),
+            None => {}
+        }
+        // In a causal keyspace only an owner can allocate the dot of a write.
+        let needs_owner = is_causal && !reads;
+        if is_forwarded {
+            // If this node is no owner, the sender is at another step of a ring change. A third hop would not help.
+            return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
+        }
+        let reaches_owner = || self.state.tables(partition, keyspace).all().iter().any(|owner| self.is_there(*owner));
+        // Fallback nodes can store a sloppy write without any owner.
+        let is_local = is_owner || request.sloppy && !reads && !needs_owner && !reaches_owner();
+        Ok(if is_local { Route::Local } else { Route::Forward(place) })
+    }
+
+    fn route_span(&self, span: &Span, is_forwarded: bool) -> Route {
+        let is_owner = self.state.holds(self.me, span.partition, self.state.copies_max(span.keyspace));
+        if is_owner || is_forwarded { Route::Local } else { Route::Forward(span.place()) }
+    }
+
+    /// The latest timestamp of a key that the request's session has seen; zero without a session.
+    pub(crate) fn session_floor(&self, request: &Request, key: &Key) -> Hlc {
+        request.session.as_ref().map_or(Hlc::ZERO, |session| session.floor(&self.state, key))
+    }
+
+    fn start_get(&mut self, step: &mut Step<'_>, client: Client, request: &Request, key: &Key) -> Result<(), OpError> {
+        if self.keyspace(key.keyspace)?.policy().role.sees_values() {
+            return self.start_guest(step, client, request.clone(), key.clone(), PluginCall::Merge);
+        }
+        let floor = self.session_floor(request, key);
+        self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), floor)
+    }
+
+    /// Starts an operation on a data type. For a possible retry, the replicas are first asked about earlier attempts.
+    fn start_apply(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: &Request,
+        key: &Key,
+        operation: &Bytes,
+    ) -> Result<(), OpError> {
+        let retry = self.must_recall(step, request, (key, operation), step.now.mono_us);
+        let (request, key, operation) = (request.clone(), key.clone(), operation.clone());
+        match retry {
+            Some(id) => self.start_recall(step, client, request, (key, operation), id),
+            None => self.read_for_apply(step, client, request, (key, operation), None),
+        }
+    }
+
+    /// Starts each item of a batch as a request of its own, and collects their replies.
+    fn start_batch(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, batch: &Request, items: &[Item]) {
+        let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
+        let tag = self.tag();
+        self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
+        for (Item { key, value, context, expires_ms }, item) in items.iter().cloned().zip(0..) {
+            let operation = match value {
+                Some(value) => Operation::Put { key, value },
+                None => Operation::Delete { key },
+            };
+            // Each item gets a request id of its own, so that a retried batch deduplicates item by item.
+            let request_id = batch.request_id.map(|id| item_id(id, item));
+            let expires_ms = expires_ms.or(batch.expires_ms);
+            // Owners of the first release know only lifetimes.
+            let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
+            let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
+            let request =
+                Request { operation, deadline_ms, request_id, context, ttl_ms, expires_ms, session, ..*batch };
+            let waiter = Waiter::Item { batch: tag, item };
+            if let Err(error) = self.start(step, waiter, request) {
+                self.reply(step, waiter, Err(error));
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Requests that are handed to an owner, because this node is none.
+
+use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::node::{Client, Kind, Node, Op, Step};
+use crate::protocol::answer::Reply;
+use crate::protocol::error::OpError;
+use crate::protocol::message::{Message, Tag};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use alloc::collections::BTreeSet;
+
+/// Most owners that one read is handed to, one after the other, when links break.
+const FORWARD_ATTEMPTS_MAX: usize = 3;
+
+/// Whether an owner that answers so has written nothing, for a reason that is its own.
+const fn may_others(error: &OpError) -> bool {
+    matches!(error, OpError::NotNamed { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
+}
+
+impl Node {
+    /// Forwards a request to an owner of `place`. It prefers a live owner, and skips those in `tried`.
+    ///
+    /// An owner qualifies only if its release is known to support the whole request: see [`Request::level`].
+    pub(crate) fn forward(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        mut request: Request,
+        place @ (keyspace, partition): (KeyspaceId, PartitionId),
+        mut tried: BTreeSet<NodeId>,
+    ) -> Result<(), OpError> {
+        self.keyspace(keyspace)?;
+        let owners = self.state.tables(partition, keyspace).read;
+        // Spread over the owners; but a request that has an id goes where it went before, and where it is known.
+        let turn = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
+        let turn = turn as usize;
+        let (before, after) = owners.split_at(turn);
+        let level = request.level();
+        if level > 0 && owners.iter().all(|owner| self.is_below(*owner, level)) {
+            return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
+        }
+        let fit = |owner: &&NodeId| self.is_linked(**owner) && !tried.contains(owner) && self.supports(**owner, level);
+        // A watcher stays with its owner: any other one needs a replay.
+        let followed = match &request.operation {
+            Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
+            _ => None,
+        };
+        let rank = |owner: &&NodeId| (self.is_alive(**owner), Some(**owner) == followed);
+        let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
+        let typed = matches!(request.operation, Operation::Apply { .. });
+        let id = request.request_id.filter(|_| typed);
+        let mut before = id.and_then(|id| self.handed.to(id));
+        if self.owners_recall() && before.take().is_some() {
+            request.retried = true;
+        }
+        let (to, incarnation, again) = match (before, to) {
+            (Some((node, incarnation)), _) if self.is_linked(node) => (node, incarnation, true),
+            (Some(_), _) => return Err(self.forward_unknown(&request)),
+            (None, to) => {
+                let to = to.ok_or(OpError::NoOwner)?;
+                let incarnation = self.state.members.get(&to).filter(|_| id.is_some()).map(|member| member.incarnation);
+                (to, incarnation.unwrap_or(Incarnation(0)), false)
+            }
+        };
+        id.into_iter().for_each(|id| self.handed.hand(id, (to, incarnation)));
+        tried.insert(to);
+        self.figures.forwards += 1;
+        let tag = self.tag();
+        let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
+        let message = Message::Forward { tag, request: request.clone(), remaining_ms, incarnation };
+        let bytes = request.bytes();
+        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, place, tried, again } });
+        self.send(step, to, message);
+        Ok(())
+    }
+
+    /// Whether every owner can find out what became of an earlier attempt of an operation: see [`super::dedup`].
+    fn owners_recall(&self) -> bool {
+        self.state.level > 0
+    }
+
+    pub(crate) fn forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
+        let Some(Op { kind: Kind::Forward { to, again, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let unknown = again.then(|| self.forward_unknown(request));
+        match reply {
+            _ if *to != from => {}
+            // This time nothing was written.
+            Err(error) if unknown.is_some() && may_others(&error) => {
+                self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
+            }
+            // Nothing was written, and another owner may do better.
+            Err(error) if may_others(&error) => {
+                request.request_id.into_iter().for_each(|id| self.handed.forget(id));
+                self.forward_on(step, tag, true, error);
+            }
+            reply => self.finish(step, tag, reply),
+        }
+    }
+
+    /// The owner's link to this node is a new one, and its answer may have gone with the old one. So a read is handed
+    /// to it once more; what is written may be under way there.
+    pub(crate) fn forward_again(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
+        let Some(Op { deadline, kind: Kind::Forward { to, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        if *to == peer && request.operation.reads() {
+            let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
+            let (request, incarnation) = (request.clone(), Incarnation(0));
+            self.send(step, peer, Message::Forward { tag, request, remaining_ms, incarnation });
+        }
+    }
+
+    pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let recalled = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();
+        let may = request.operation.reads() || self.owners_recall() && recalled();
+        let unknown = self.forward_unknown(request);
+        self.forward_on(step, tag, may, unknown);
+    }
+
+    /// Hands the request to the next owner, if it may be asked twice; otherwise it ends with this error.
+    fn forward_on(&mut self, step: &mut Step<'_>, tag: Tag, may: bool, error: OpError) {
+        let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove(tag)
+        else {
+            return;
+        };
+        let again = may && tried.len() < FORWARD_ATTEMPTS_MAX;
+        let outcome = if again { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error) };
+        if let Err(error) = outcome {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// What to say when the node that coordinated for us does not answer.
+    pub(crate) fn forward_unknown(&self, request: &Request) -> OpError {
+        let Some((keyspace, _)) = request.operation.place(self.state.partition_bits) else { return OpError::NoOwner };
+        let write = !request.operation.reads();
+        let (n, r, w) = self.keyspace(keyspace).map_or((0, 0, 0), |k| (k.n, k.r, k.w));
+        let needed = request.quorum.unwrap_or(if write { w } else { r });
+        OpError::Timeout { write, acks: 0, needed, owners: n, hints: 0 }
+    }
+}

@@ -1,0 +1,241 @@
+//! Pages of keys: ranges over sort keys, and the steps of a scan. What one page is made of is in [`crate::coordinator::list`].
+
+use super::plugin::{quarantine, settled};
+use crate::cluster::QUERIES_LEVEL;
+use crate::coordinator::get::ReadOp;
+use crate::coordinator::list::{Found, Interval, ListOp, Next};
+use crate::model::id::{Key, NodeId};
+use crate::model::record::Record;
+use crate::model::version::{Version, value_digest};
+use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{AskJob, Job, ListJob, Question, Told};
+use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
+use crate::protocol::page::{Listing, PageAsk, Show, Span};
+use crate::protocol::request::Request;
+use crate::replica;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A page takes longer than a single record, so another owner is asked after this many times the usual wait.
+const HEDGE_FACTOR: u64 = 10;
+
+impl Node {
+    /// Starts the quorum read of one page of a range or a scan.
+    pub(crate) fn start_list(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        request: &Request,
+        listing: &Listing,
+    ) -> Result<(), OpError> {
+        let op = self.list_op(listing.clone(), (request.quorum, request.node_confirms))?;
+        let op = op.began((step.now.mono_us, self.state.epoch));
+        self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: Kind::List(Box::new(op)) });
+        Ok(())
+    }
+
+    /// A page of those who are read from now.
+    pub(crate) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
+        let policy = self.keyspace(listing.span.keyspace)?.policy();
+        let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
+        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| self.is_below(*owner, QUERIES_LEVEL)).collect();
+        if owners.len() < usize::from(needed) + old.len() {
+            return Err(OpError::NotUpgraded { nodes: old });
+        }
+        // They are never asked, as long as the others are enough.
+        owners.sort_by_key(|owner| old.contains(owner));
+        let (spread, _) = self.spread(&owners, &[], quorum.1)?;
+        let op = ListOp::new(listing, owners, (needed, spread), policy).asked_for(quorum.0).without(&old);
+        Ok(op.within(self.limits.page_bytes_max, self.limits.page_records_max))
+    }
+
+    pub(crate) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
+        let Kind::List(list) = &op.kind else { return };
+        let asks = list.unanswered();
+        let tag = self.tag();
+        self.insert(tag, op);
+        self.hedges.insert((step.now.mono_us + HEDGE_FACTOR * self.limits.hedge_after_ms * 1_000, tag));
+        self.list_from(step, tag, asks);
+    }
+
+    pub(crate) fn list_from(&mut self, step: &mut Step<'_>, tag: Tag, asks: Vec<(NodeId, PageAsk)>) {
+        for (owner, ask) in asks {
+            let dead = !self.state.has_living(self.me);
+            if owner != self.me {
+                let epoch = self.state.epoch;
+                let table = self.tables.of(epoch);
+                self.send(step, owner, Message::List { tag, epoch, table, ask });
+            } else if dead || self.is_closed_for(ask.span.place()) || self.may_lack(&ask.span) {
+                self.listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
+            } else {
+                let job = self.job(JobFor::Own(tag));
+                step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
+            }
+        }
+    }
+
+    /// Whether a record of ours in that span may lack a write that this node had acknowledged.
+    pub(crate) fn may_lack(&self, span: &Span) -> bool {
+        let bits = self.state.partition_bits;
+        self.scrub.may_lack_writes_at(|key: &Key| span.holds(&key.engine_key(bits)))
+    }
+
+    /// An owner has read a page, or has not.
+    pub(crate) fn listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
+        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        if op.thinks() {
+            return;
+        }
+        if let PageOutcome::StaleEpoch { current } = outcome {
+            if current > self.state.epoch {
+                self.awaiting_epoch.insert(tag, current);
+            } else {
+                self.relist(step, tag);
+            }
+            return;
+        }
+        let next = op.answered(owner, outcome);
+        let held = op.held_bytes();
+        if self.holds(tag, held) || matches!(next, Next::Lost(_)) {
+            self.list_on(step, tag, next);
+        } else {
+            self.turn_away(step, tag);
+        }
+    }
+
+    pub(crate) fn list_on(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
+        match next {
+            Next::Wait => {}
+            Next::Ask(asks) => self.list_from(step, tag, asks),
+            // The table changed while it was asked.
+            Next::Read | Next::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
+            Next::Lost(error) => self.finish(step, tag, Err(error)),
+            Next::Read => self.list_read(step, tag),
+        }
+    }
+
+    /// R owners have read the interval.
+    fn list_read(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
+        let waiter = *waiter;
+        let Interval { found, stop, differing } = op.interval(step.resolve, step.now.wall_ms);
+        let (policy, show) = (op.policy(), op.listing().show);
+        for (key, held) in differing {
+            match waiter {
+                Waiter::Watch(poll) => self.catch_up(step, poll, policy, &key, &held),
+                _ => self.repair_listed(step, policy, key, held),
+            }
+        }
+        let questions: Vec<Question> = found
+            .iter()
+            .filter_map(|found| question(policy, show, &found.listed.key, &found.listed.versions))
+            .collect();
+        if questions.is_empty() {
+            return self.list_taken(step, tag, found, stop);
+        }
+        // It may have failed too often meanwhile, or have been released or upgraded.
+        match self.keyspace(found[0].listed.key.keyspace).and_then(|keyspace| quarantine(keyspace).map(|()| keyspace)) {
+            Err(error) => return self.finish(step, tag, Err(error)),
+            Ok(keyspace) if keyspace.policy() != policy => return self.relist(step, tag),
+            Ok(_) => {}
+        }
+        if self.disk_is_busy() {
+            return self.turn_away(step, tag);
+        }
+        let job = self.job(JobFor::Own(tag));
+        let Some(Op { deadline: until, kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let key = found[0].listed.key.clone();
+        op.keep(found, stop);
+        let question = Question::Many(questions);
+        step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code: policy.resolver, question, until: *until })));
+    }
+
+    /// Owners that a page found behind get what they lack.
+    fn repair_listed(&mut self, step: &mut Step<'_>, policy: Policy, key: Key, held: Vec<(NodeId, Record)>) {
+        let owners: Vec<NodeId> = held.iter().map(|(owner, _)| *owner).collect();
+        let mut read = ReadOp::new(key.clone(), owners, held.len() as u8, policy);
+        held.into_iter().for_each(|(owner, record)| read.late(owner, ReadOutcome::Record(record)));
+        let repairs = read.repairs(step.resolve);
+        self.give(step, &key, repairs);
+    }
+
+    /// The keyspace's plugin has answered.
+    pub(crate) fn list_told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
+        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let (policy, show) = (op.policy(), op.listing().show);
+        let shows_deletes = op.shows_deletes();
+        let (Some((mut found, stop)), Told::Many(told)) = (op.kept(), told) else { return };
+        let mut told = told.into_iter();
+        for Found { listed, .. } in &mut found {
+            if question(policy, show, &listed.key, &listed.versions).is_none() {
+                continue;
+            }
+            match (told.next(), policy.role) {
+                (Some(Told::View(Ok(answer))), _) => listed.versions = viewed(&listed.versions, answer),
+                (Some(Told::View(Err(error))), _) if !matches!(error, TypeError::NoRoom(_)) => {
+                    return self.finish(step, tag, Err(OpError::Type { error }));
+                }
+                (Some(Told::Merge(Ok(merged))), _) => {
+                    listed.versions = settled(core::mem::take(&mut listed.versions), merged);
+                }
+                // This node has no memory to run the plugin now. The same request may succeed a moment later.
+                (Some(Told::View(Err(_))), _) | (Some(Told::Merge(Err(ResolveError::NoRoom(_)))), Role::Settler) => {
+                    return self.turn_away(step, tag);
+                }
+                // The reader gets the siblings, as by a get.
+                _ => {}
+            }
+            listed.versions.retain(|version| !version.is_tombstone());
+        }
+        found.retain(|found| shows_deletes || !found.listed.versions.is_empty());
+        self.list_taken(step, tag, found, stop);
+    }
+
+    fn list_taken(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
+        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        match op.take(found, stop) {
+            Some(answer) => self.finish(step, tag, Ok(answer)),
+            None => self.relist(step, tag),
+        }
+    }
+
+    /// Reads what is left of the span from those who are read from now. The tag is new: answers to earlier questions no
+    /// longer count.
+    pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
+        let ((quorum, zones_min), (began_us, _)) = (op.wants(), op.begun());
+        match self.list_op(op.listing().clone(), (quorum, Some(zones_min))) {
+            Ok(next) => {
+                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove(tag) else { return };
+                let next = next.began((began_us, self.state.epoch)).continuing(*op);
+                let bytes = next.held_bytes();
+                self.begin_list(step, Op { waiter, deadline, bytes, kind: Kind::List(Box::new(next)) });
+            }
+            Err(error) => self.finish(step, tag, Err(error)),
+        }
+    }
+}
+
+/// What the keyspace's plugin is asked about one key, if readers can't do without it.
+fn question(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<Question> {
+    if versions.iter().all(Version::is_tombstone) {
+        return None;
+    }
+    if policy.typed() {
+        let states = versions.iter().filter_map(|version| version.value.clone()).collect();
+        return (show == Show::Values).then_some(Question::View { states, text: Bytes::new() });
+    }
+    let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NOBODY;
+    (merges && versions.len() > 1).then(|| Question::Merge(Box::new(replica::siblings(key, versions))))
+}
+
+/// What a reader sees of states of a data type: the answer, as late as the latest of them.
+fn viewed(states: &[Version], answer: Bytes) -> Vec<Version> {
+    let latest = states.iter().max_by_key(|version| version.stamp()).cloned();
+    let digest = value_digest(Some(&answer));
+    latest.map(|latest| Version { value: Some(answer), digest, ..latest }).into_iter().collect()
+}

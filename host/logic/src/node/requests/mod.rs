@@ -1,0 +1,16 @@
+//! The node as a coordinator: it checks client requests, routes them, and runs them against the owners.
+//!
+//! Every request enters in `dispatch`.
+
+pub(crate) mod linger;
+pub(crate) mod read_repair;
+pub(crate) mod dedup;
+pub(crate) mod write;
+pub(crate) mod read;
+pub(crate) mod plugin;
+pub(crate) mod check;
+pub(crate) mod list;
+pub(crate) mod forward;
+pub(crate) mod operations;
+pub(crate) mod dispatch;
+pub(crate) mod watch;

@@ -1,0 +1,172 @@
+//! The life cycle that all running operations share: deadlines, hedging, lost links, memory limits and the reply.
+
+use super::linger::After;
+use super::plugin::unsure;
+use crate::model::id::NodeId;
+use crate::model::time::MonoUs;
+use crate::node::{Kind, Node, Op, Step, Waiter};
+use crate::protocol::answer::Reply;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::message::{Message, Tag};
+use alloc::vec::Vec;
+
+impl Node {
+    /// A link is up (again): whatever is still wanted from this peer is asked again. Writes are known by their dots, so
+    /// a second copy does nothing.
+    pub(crate) fn resend(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let tags: Vec<Tag> = self.ops.keys().copied().collect();
+        for tag in tags {
+            match self.ops.get(&tag).map(|op| &op.kind) {
+                Some(Kind::Write { .. }) => {
+                    self.send_write(step, tag, Some(peer));
+                    self.ask_stand_ins_again(step, tag, peer);
+                }
+                Some(Kind::Read(op)) => {
+                    let ask = op.unanswered().find(|(owner, _)| *owner == peer).map(|(_, want)| (op.key.clone(), want));
+                    if let Some((key, want)) = ask {
+                        self.read_from(step, tag, peer, key, want);
+                    }
+                }
+                Some(Kind::List(op)) => {
+                    let asks = op.unanswered().into_iter().filter(|(owner, _)| *owner == peer).collect();
+                    self.list_from(step, tag, asks);
+                }
+                Some(Kind::Forward { .. }) => self.forward_again(step, tag, peer),
+                Some(Kind::Recall(_)) => self.recall_again(step, tag),
+                Some(Kind::Batch(_) | Kind::Guest(_) | Kind::Watch(_)) | None => {}
+            }
+        }
+    }
+
+    /// The link broke: answers under way are lost. Reads and sloppy writes look elsewhere; a forwarded write may or may
+    /// not have happened.
+    pub(crate) fn link_lost(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let tags: Vec<Tag> = self.ops.keys().copied().collect();
+        for tag in tags {
+            match self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Nobody).map(|op| &mut op.kind) {
+                Some(Kind::Read(op)) => {
+                    let next = op.lost(peer);
+                    self.read_on(step, tag, next);
+                }
+                Some(Kind::List(op)) => {
+                    let next = op.lost(peer);
+                    self.list_on(step, tag, next);
+                }
+                Some(Kind::Write { .. }) => self.call_stand_ins(step, tag),
+                Some(Kind::Forward { to, .. }) if *to == peer => self.forward_lost(step, tag),
+                _ => {}
+            }
+        }
+    }
+
+    pub(crate) fn timed_out(&mut self, step: &mut Step<'_>, at: MonoUs, tag: Tag) {
+        if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Nobody) {
+            if !self.waits_for_name(step, tag) {
+                self.lingered(step, tag, After::Success);
+            }
+            return;
+        }
+        let error = match self.ops.get(&tag).map(|op| &op.kind) {
+            Some(Kind::Write { op, .. }) => op.timed_out(),
+            Some(Kind::Read(op)) => op.timed_out(),
+            Some(Kind::List(op)) => op.timed_out(),
+            Some(Kind::Recall(op)) => op.timed_out(),
+            Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
+            Some(Kind::Forward { request, .. }) => self.forward_unknown(request),
+            Some(Kind::Guest(op)) if op.thinks() => return self.thought_too_long(step, tag),
+            // Its items, or its read, have the same deadline and end it; nothing is left to do here.
+            Some(Kind::Batch(_) | Kind::Guest(_)) | None => {
+                self.deadlines.remove(&(at, tag));
+                return;
+            }
+        };
+        self.finish(step, tag, Err(error));
+    }
+
+    /// Reads whose answers are late ask everybody; sloppy writes take whoever is late for absent.
+    pub(crate) fn hedge(&mut self, step: &mut Step<'_>) {
+        while let Some((at, tag)) = self.hedges.first().copied().filter(|(at, _)| *at <= step.now.mono_us) {
+            self.hedges.remove(&(at, tag));
+            let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Nobody);
+            match waited_for.map(|op| &mut op.kind) {
+                Some(Kind::Read(_)) => self.hedge_read(step, tag),
+                Some(Kind::List(op)) if !op.thinks() => {
+                    let next = op.hedge();
+                    self.list_on(step, tag, next);
+                }
+                Some(Kind::Write { op, .. }) => {
+                    op.mark_late();
+                    self.call_stand_ins(step, tag);
+                }
+                Some(Kind::Recall(_)) => self.recall_again(step, tag),
+                _ => {}
+            }
+        }
+    }
+
+    pub(crate) fn insert(&mut self, tag: Tag, op: Op) {
+        self.deadlines.insert((op.deadline, tag));
+        self.ops_bytes += op.bytes;
+        self.ops.insert(tag, op);
+    }
+
+    /// An operation holds so many bytes by now. False when that is too much, with what all others hold.
+    pub(crate) fn holds(&mut self, tag: Tag, bytes: usize) -> bool {
+        let Some(op) = self.ops.get_mut(&tag) else { return true };
+        self.ops_bytes = self.ops_bytes - op.bytes + bytes;
+        op.bytes = bytes;
+        self.ops_bytes <= self.limits.operations_bytes_max.max(bytes)
+    }
+
+    pub(crate) fn remove(&mut self, tag: Tag) -> Option<Op> {
+        let op = self.ops.remove(&tag)?;
+        self.deadlines.remove(&(op.deadline, tag));
+        if op.waiter == Waiter::Nobody {
+            self.lingering -= 1;
+            self.lingering_bytes -= op.bytes;
+        } else {
+            self.ops_bytes -= op.bytes;
+        }
+        self.awaiting_epoch.remove(&tag);
+        Some(op)
+    }
+
+    /// Ends an operation because the node has as much to do as it can hold.
+    pub(crate) fn turn_away(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let operations = self.operations() as u64;
+        self.finish(step, tag, Err(OpError::Busy { operations }));
+    }
+
+    pub(crate) fn finish(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
+        let Some(op) = self.ops.get(&tag) else { return };
+        let reply = match &op.kind {
+            Kind::Guest(guest) => reply.map_err(|error| unsure(self.unknown_before(guest.request()), error)),
+            _ => reply,
+        };
+        if let Kind::Write { op: write, request: Some(request) } = &op.kind
+            && !write.is_allocating_dot()
+        {
+            self.memory.end(*request, write.name(), &reply);
+        }
+        let after = After::of(&reply);
+        self.reply(step, op.waiter, reply);
+        self.linger(step, tag, after);
+    }
+
+    pub(crate) fn reply(&mut self, step: &mut Step<'_>, waiter: Waiter, reply: Reply) {
+        match waiter {
+            Waiter::Client(ticket) => step.out.push(Effect::Reply { ticket, reply }),
+            Waiter::Peer { node, tag } => self.send(step, node, Message::Forwarded { tag, reply }),
+            Waiter::Item { batch, item } => {
+                let Some(Op { kind: Kind::Batch(op), .. }) = self.ops.get_mut(&batch) else { return };
+                if let Some(reply) = op.replied(item, reply) {
+                    self.finish(step, batch, reply);
+                }
+            }
+            Waiter::Guest(tag) => self.guest_read(step, tag, reply),
+            Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
+            Waiter::Nobody => {}
+        }
+    }
+}

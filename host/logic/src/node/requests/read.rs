@@ -1,0 +1,137 @@
+//! Reads of one key that this node coordinates. [`crate::coordinator::get`] decides which owners to ask.
+
+use crate::coordinator::get;
+use crate::model::id::{Key, NodeId};
+use crate::model::time::Hlc;
+use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::protocol::error::OpError;
+use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use alloc::vec::Vec;
+
+/// How often a read of a session asks the owners again, while none has the version that the session has seen.
+const ASK_AGAIN_US: u64 = 100_000;
+
+impl Node {
+    pub(crate) fn start_read(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        key: Key,
+        quorum: (Option<u8>, Option<u8>),
+        floor: Hlc,
+    ) -> Result<(), OpError> {
+        let floor = self.unsealed(&key, floor);
+        let op = self.read_op(key, quorum)?.at_least(floor).began((step.now.mono_us, self.state.epoch));
+        self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(op) });
+        Ok(())
+    }
+
+    /// A session's timestamp, or zero once it is sealed. Then all owners agree, and may have purged its tombstone.
+    pub(crate) fn unsealed(&self, key: &Key, floor: Hlc) -> Hlc {
+        if floor > Hlc::ZERO && floor > self.state.sealed(self.place_of(key).1).clock { floor } else { Hlc::ZERO }
+    }
+
+    /// The answers to a read are late, or too old for its session.
+    pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
+        let again_at = step.now.mono_us + ASK_AGAIN_US;
+        if op.floor() > Hlc::ZERO && again_at < *deadline {
+            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_there(owner)) {
+                return self.reread(step, tag);
+            }
+            self.hedges.insert((again_at, tag));
+        }
+        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let next = op.hedge();
+        self.figures.hedges += 1;
+        self.read_on(step, tag, next);
+    }
+
+    pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
+        let Kind::Read(read) = &op.kind else { return };
+        let (key, asks): (Key, Vec<_>) = (read.key.clone(), read.unanswered().collect());
+        let is_repeated = read.floor() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
+        let hedge_after_us = if is_repeated { ASK_AGAIN_US } else { self.hedge_after_us() };
+        let tag = self.tag();
+        self.insert(tag, op);
+        self.hedges.insert((step.now.mono_us + hedge_after_us, tag));
+        for (owner, want) in asks {
+            self.read_from(step, tag, owner, key.clone(), want);
+        }
+    }
+
+    /// How long a read waits before it asks everybody, microseconds: what 99 of 100 recent ones took, within bounds.
+    ///
+    /// Reads that asked everybody count as long as they took, so an owner that never answers in time moves the figure
+    /// up to its bound, and no further.
+    #[must_use]
+    pub fn hedge_after_us(&self) -> u64 {
+        let (least, most) = (self.limits.hedge_after_min_ms * 1_000, self.limits.hedge_after_ms * 1_000);
+        self.latencies.p99_us().map_or(most, |p99| p99.max(least).min(most))
+    }
+
+    pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
+        // One that was declared dead may have been taken for an owner that holds everything, so that others can go on.
+        let dead = !self.state.has_living(self.me);
+        if owner == self.me && (dead || self.is_closed_for(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
+            self.found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
+        } else if owner == self.me {
+            self.read_here(step, tag, key, want);
+        } else {
+            let epoch = self.state.epoch;
+            let table = self.tables.of(epoch);
+            self.send(step, owner, Message::Read { tag, key, epoch, table, want });
+        }
+    }
+
+    /// An owner answered a read.
+    pub(crate) fn found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
+        let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
+            // An owner of an earlier release takes the question for a read, and knows no receipts.
+            self.recalled(step, tag, owner, &WriteOutcome::Recalled(None));
+            return;
+        };
+        if *waiter == Waiter::Nobody {
+            self.found_late(step, tag, owner, outcome);
+            return;
+        }
+        if let ReadOutcome::StaleEpoch { current } = outcome {
+            // Others may still make the quorum, in the epoch that they and we are in.
+            if current > self.state.epoch {
+                self.awaiting_epoch.insert(tag, current);
+            } else {
+                self.reread(step, tag);
+            }
+            return;
+        }
+        let next = op.answered(owner, outcome, step.resolve, step.now.wall_ms);
+        let held = op.bytes();
+        if self.holds(tag, held) || matches!(next, get::Next::Done(_)) {
+            self.read_on(step, tag, next);
+        } else {
+            self.turn_away(step, tag);
+        }
+    }
+
+    pub(crate) fn read_on(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
+        match next {
+            get::Next::Wait => {}
+            // The table changed while it was asked.
+            get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
+            get::Next::Done(reply) => {
+                if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
+                    self.latencies.note(step.now.mono_us.saturating_sub(op.begun().0));
+                }
+                self.finish(step, tag, reply);
+            }
+            get::Next::Ask(asks) => {
+                let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
+                let key = op.key.clone();
+                for (owner, want) in asks {
+                    self.figures.records_fetched += u64::from(want == Want::Record);
+                    self.read_from(step, tag, owner, key.clone(), want);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Serves the polls of watchers ([`crate::protocol::watch`]).
+//!
+//! A watcher follows one owner of a partition. That owner finds changed keys in its change log and reads them from its
+//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner replays: it reads the span
+//! from a quorum, stores what it lacks itself, and returns what is newer than the watcher's sealed epoch.
+
+mod log;
+
+use super::dispatch::Route;
+use crate::coordinator::list::Watched;
+use crate::model::context::Context;
+use crate::model::id::{Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::MonoUs;
+use crate::node::owner::WriteAsked;
+use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::port::{Durability, Policy};
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::message::{Refused, Tag, WriteOutcome};
+use crate::protocol::page::{Listing, Span};
+use crate::protocol::watch::{Cursor, Pass, Poll, Polled, Since, Source};
+use crate::replica;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use log::{ChangeLog, Scope};
+
+/// After its store has refused a write, a node leaves watchers to the other owners for this time.
+const STORE_PAUSE_US: u64 = 2_000_000;
+/// How often a node looks for partitions that are no longer watched.
+const SWEEP_US: u64 = 1_000_000;
+
+/// What a node keeps for watchers.
+#[derive(Debug, Default)]
+pub(crate) struct Watches {
+    log: ChangeLog,
+    paused_until: MonoUs,
+    sweep_at: MonoUs,
+}
+
+impl Watches {
+    /// Leaves watchers to the other owners for a while if this node's store could not take a write.
+    pub(crate) const fn pause_if_refused(&mut self, now_us: MonoUs, outcome: &WriteOutcome) {
+        if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
+            self.paused_until = now_us + STORE_PAUSE_US;
+        }
+    }
+}
+
+/// A poll that waits for a change, or for its page.
+#[derive(Debug)]
+pub(crate) struct WatchOp {
+    poll: Poll,
+    reset: bool,
+    /// Writes by which this node catches up with the other owners. The answer waits for them.
+    writes: usize,
+    answer: Option<Polled>,
+}
+
+impl Node {
+    /// Routes a poll to the owner that the watcher follows, as long as that owner is reachable.
+    pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
+        let owners = self.state.tables(poll.span.partition, poll.span.keyspace).read;
+        let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_there(node);
+        let follows_other = poll.cursor.source.is_some_and(|source| is_other(source.node));
+        match (self.serves_watch(step, &poll.span), is_forwarded) {
+            (true, _) if is_forwarded || !follows_other => Ok(Route::Local),
+            (_, false) => Ok(Route::Forward(poll.span.place())),
+            (_, true) => Err(OpError::NoOwner),
+        }
+    }
+
+    /// Serves a poll: waits for a change of its span, or reads the next page of changes.
+    pub(crate) fn start_watch(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        poll: &Poll,
+    ) -> Result<(), OpError> {
+        self.watches.log.open(&poll.span, step.now.mono_us);
+        let mut op = WatchOp { poll: Poll::clone(poll), reset: false, writes: 0, answer: None };
+        match (self.has_changes(poll), poll.waits) {
+            (true, true) => self.reply(step, waiter, Ok(Polled::empty(op.poll.cursor, true).into())),
+            (false, false) => {
+                let cursor = self.cursor_at_head(&poll.span);
+                self.reply(step, waiter, Ok(Polled::empty(cursor, false).into()));
+            }
+            (false, true) => {
+                if self.watches.log.waiting() >= self.limits.watched_partitions_max {
+                    return Err(OpError::Busy { operations: self.operations() as u64 });
+                }
+                // The answer must reach a forwarding node before its deadline.
+                let (tag, deadline) = (self.tag(), step.now.mono_us.midpoint(deadline));
+                self.watches.log.wait(tag, poll.span.clone());
+                self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+            }
+            (true, false) => {
+                let (listing, watched) = self.next_page(&mut op);
+                let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
+                let list = self.list_op(listing, (quorum, None))?.watching(watched);
+                let kind = Kind::List(Box::new(list.began((step.now.mono_us, self.state.epoch))));
+                let tag = self.tag();
+                self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+                self.begin_list(step, Op { waiter: Waiter::Watch(tag), deadline, bytes: 0, kind });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether this node owns the span and can expect its writes: its store works, and it reaches R owners.
+    fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
+        let tables = self.state.tables(span.partition, span.keyspace);
+        let reached = tables.read.iter().filter(|owner| self.is_there(**owner)).count();
+        let is_admitted = self.incarnation.0 != 0 && self.knows_purged() && self.state.has_living(self.me);
+        let store_works = step.now.mono_us >= self.watches.paused_until && !self.may_lack(span);
+        is_admitted && store_works && tables.read.contains(&self.me) && reached >= usize::from(tables.r)
+    }
+
+    /// The position of a cursor, if it points into the change log of this process.
+    fn position(&self, cursor: &Cursor) -> Option<u64> {
+        let is_ours = |source: &Source| source.node == self.me && source.incarnation == self.incarnation;
+        cursor.source.filter(is_ours).map(|source| source.position)
+    }
+
+    fn source(&self, position: u64) -> Source {
+        Source { node: self.me, incarnation: self.incarnation, position }
+    }
+
+    /// The cursor of a watcher that has received all that this node has stored.
+    fn cursor_at_head(&self, span: &Span) -> Cursor {
+        let since = Since::Sealed(self.state.sealed(span.partition).epoch);
+        Cursor { since, source: Some(self.source(self.watches.log.head())), pass: None }
+    }
+
+    fn has_changes(&self, Poll { span, cursor, .. }: &Poll) -> bool {
+        let entries = self.position(cursor).and_then(|position| self.watches.log.since(span, position));
+        let is_current = cursor.pass.is_none() && entries.is_some_and(|mut entries| entries.next().is_none());
+        !is_current && cursor.since != Since::Now
+    }
+
+    /// Whether tombstone GC may have removed deletes that a replay would have to find.
+    fn is_purged(&self, span: &Span, since: Since) -> bool {
+        let purged = self.state.sealed(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
+        matches!(since, Since::Sealed(epoch) if epoch < purged)
+    }
+
+    /// Continues the pass of a poll, or begins one. Returns what to read.
+    fn next_page(&self, op: &mut WatchOp) -> (Listing, Watched) {
+        let watched = self.logged_keys(&mut op.poll).map_or_else(|| self.replay(op), Watched::Keys);
+        let Poll { span, show, cursor, .. } = &op.poll;
+        let from = cursor.pass.as_ref().map(|pass| Bytes::copy_from_slice(&pass.from)).unwrap_or_default();
+        let span = Span { start: from.max(span.start.clone()), ..span.clone() };
+        let scans = !matches!(watched, Watched::Keys(_));
+        (Listing { span, show: *show, limit: self.limits.page_records_max, scans }, watched)
+    }
+
+    /// The sorted keys of a pass over the change log. `None`: the poll needs a replay, or is within one.
+    fn logged_keys(&self, Poll { span, cursor, .. }: &mut Poll) -> Option<Vec<Bytes>> {
+        let (log, position) = (&self.watches.log, self.position(cursor)?);
+        let keys_max = self.limits.page_records_max as usize;
+        let left_over = log.since(span, position)?.nth(keys_max);
+        let pass = cursor.pass.get_or_insert_with(|| match left_over {
+            Some(entry) => Pass { from: Vec::new(), upto: Some(entry.position), then: cursor.since },
+            None => Pass { from: Vec::new(), upto: Some(log.head()), then: self.cursor_at_head(span).since },
+        });
+        let upto = pass.upto?;
+        let entries = log.since(span, position)?.take_while(|entry| entry.position < upto);
+        let keys: BTreeSet<&Bytes> = entries.map(|entry| &entry.engine_key).collect();
+        Some(keys.into_iter().cloned().collect())
+    }
+
+    /// Continues or begins a replay. It continues also if the log overflows meanwhile, so a slow watcher gets on.
+    fn replay(&self, op: &mut WatchOp) -> Watched {
+        let Poll { span, cursor, .. } = &mut op.poll;
+        let is_purged = self.is_purged(span, cursor.since);
+        let is_replaying = self.position(cursor).is_some() && cursor.pass.as_ref().is_some_and(|p| p.upto.is_none());
+        if is_purged || !is_replaying {
+            // The position is taken before the first page, so that the log has all writes that the pages miss.
+            let head = self.cursor_at_head(span);
+            let pass = Some(Pass { from: Vec::new(), upto: None, then: head.since });
+            *cursor = Cursor { since: if is_purged { Since::Ever } else { cursor.since }, pass, ..head };
+            op.reset = cursor.since == Since::Ever;
+        }
+        match cursor.since {
+            Since::Sealed(epoch) => Watched::After(epoch),
+            Since::Now | Since::Ever => Watched::Existing,
+        }
+    }
+
+    /// Stores what a replay found at other owners. Otherwise a late write could show the watcher an older version.
+    pub(crate) fn catch_up(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        policy: Policy,
+        key: &Key,
+        held: &[(NodeId, Record)],
+    ) {
+        let merged = replica::merge(step.resolve, policy, held.iter().map(|(_, record)| record.clone()));
+        let own = held.iter().find(|(owner, _)| *owner == self.me).map(|(_, record)| record);
+        let missing: Vec<_> = merged.versions().iter().filter(|v| !own.is_some_and(|own| own.holds(v))).collect();
+        let place = self.place_of(key);
+        let mut beside = Vec::new();
+        for version in &missing {
+            // Only anti-entropy may bring versions of a closed epoch. The watcher tries again until it has.
+            if self.is_closed_for(place) || self.is_closed(place.1, version, policy.causal) {
+                return self.turn_away(step, tag);
+            }
+            let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
+            op.writes += 1;
+            let mut asked =
+                WriteAsked::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
+            // The causal context removes superseded versions, so it comes with the last of their successors.
+            if beside.len() + 1 == missing.len() && !merged.past().is_empty() {
+                (asked.past, asked.beside) = (merged.past().clone(), beside.clone());
+            }
+            beside.push(version.dot);
+            self.write_here(step, JobFor::Watch(tag), asked, policy);
+        }
+    }
+
+    /// A write of [`Self::catch_up`] has ended.
+    pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
+        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
+        op.writes -= 1;
+        if outcome.is_held() { self.answer_poll(step, tag) } else { self.turn_away(step, tag) }
+    }
+
+    /// The page of a poll was read.
+    pub(crate) fn watch_listed(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
+        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
+        let Ok(Answer::Listed { found, rest, read_bytes, .. }) = reply else { return self.finish(step, tag, reply) };
+        let (mut next, reset) = (op.poll.clone(), op.reset);
+        let Some(pass) = next.cursor.pass.take() else { return };
+        let replays = pass.upto.is_none();
+        if replays && self.is_purged(&next.span, next.cursor.since) {
+            return self.finish(step, tag, Ok(Polled::empty(Cursor::new(true), true).into()));
+        }
+        if let Some(rest) = rest {
+            next.cursor.pass = Some(Pass { from: rest.to_vec(), ..pass });
+        } else {
+            next.cursor.since = pass.then;
+            next.cursor.source = pass.upto.map(|upto| self.source(upto)).or(next.cursor.source);
+        }
+        let (more, replayed_bytes) = (self.has_changes(&next), if replays { read_bytes } else { 0 });
+        if let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) {
+            op.answer = Some(Polled { changes: found, cursor: next.cursor, reset, more, replayed_bytes });
+        }
+        self.answer_poll(step, tag);
+    }
+
+    fn answer_poll(&mut self, step: &mut Step<'_>, tag: Tag) {
+        if let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag)
+            && op.writes == 0
+            && let Some(answer) = op.answer.take()
+        {
+            self.finish(step, tag, Ok(answer.into()));
+        }
+    }
+
+    /// Appends a key that a disk job has changed to the change log, and answers the polls that waited for it.
+    pub(crate) fn log_change(&mut self, step: &mut Step<'_>, key: &Key) {
+        if self.watches.log.is_idle() {
+            return;
+        }
+        for scope in Scope::around(key.keyspace, key.place(self.state.partition_bits)) {
+            if self.watches.log.records(scope) {
+                self.log_change_in(step, scope, key);
+            }
+        }
+    }
+
+    fn log_change_in(&mut self, step: &mut Step<'_>, scope: Scope, key: &Key) {
+        let source = Some(self.source(self.watches.log.head()));
+        let engine_key = key.engine_key(self.state.partition_bits).into();
+        for tag in self.watches.log.push(scope, engine_key, self.limits.change_log_bytes_max) {
+            let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { continue };
+            let cursor = Cursor { source, ..self.cursor_at_head(&op.poll.span) };
+            self.finish(step, tag, Ok(Polled::empty(cursor, true).into()));
+        }
+    }
+
+    /// A poll has waited without a change, or its page took too long.
+    pub(crate) fn watch_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
+        if !op.poll.waits {
+            return self.turn_away(step, tag);
+        }
+        let cursor = self.cursor_at_head(&op.poll.span);
+        self.watches.log.stop_waiting(tag, &op.poll.span);
+        self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
+    }
+
+    /// Sends away the watchers of partitions that this node has lost, and of dropped keyspaces.
+    pub(crate) fn watch_cluster(&mut self, step: &mut Step<'_>) {
+        let (state, me) = (&self.state, self.me);
+        let is_lost = |(keyspace, partition)| {
+            !state.keyspaces.contains_key(&keyspace) || !state.tables(partition, keyspace).read.contains(&me)
+        };
+        if !self.watches.log.close(is_lost) {
+            return;
+        }
+        let polls_lost = |op: &Op| matches!(&op.kind, Kind::Watch(op) if is_lost(op.poll.span.place()));
+        let tags: Vec<Tag> = self.ops.iter().filter(|(_, op)| polls_lost(op)).map(|(tag, _)| *tag).collect();
+        for tag in tags {
+            self.finish(step, tag, Err(OpError::NoOwner));
+        }
+    }
+
+    /// Stops recording partitions that are no longer watched. No poll outlasts the longest deadline.
+    pub(crate) fn watch_tick(&mut self, now_us: MonoUs) {
+        if now_us >= self.watches.sweep_at {
+            self.watches.sweep_at = now_us + SWEEP_US;
+            self.watches.log.close_unpolled(now_us.saturating_sub(self.limits.deadline_max_ms * 1_000));
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Coordinates a put, a delete or an operation on a data type: creates the version, and replicates it to the owners.
+//!
+//! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
+
+use super::dedup::Recalled;
+use crate::cluster::Keyspace;
+use crate::coordinator::put::{self, Seats, WriteOp};
+use crate::coordinator::retry::{Name, Seen, fingerprint};
+use crate::index::receipt::ReceiptId;
+use crate::model::context::Context;
+use crate::model::id::{Dot, Key, NodeId};
+use crate::model::time::{Hlc, Now};
+use crate::model::version::{Version, value_digest};
+use crate::node::owner::WriteAsked;
+use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::port::Policy;
+use crate::protocol::error::OpError;
+use crate::protocol::job::{Apply, Deed};
+use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::request::Request;
+use alloc::boxed::Box;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// The change that a client's write makes to its key.
+pub(crate) enum Update {
+    Put(Bytes),
+    Delete,
+    /// An operation on a data type, with the quorum read that it starts from.
+    Apply(Bytes, Basis),
+}
+
+/// What an operation starts from: what R owners hold, and what they said about earlier attempts.
+pub(crate) struct Basis {
+    pub(crate) versions: Vec<Version>,
+    pub(crate) context: Context,
+    pub(crate) recalled: Option<Recalled>,
+}
+
+impl Basis {
+    /// How the operation is applied, what its version supersedes, and the claim of a retry.
+    fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
+        let Self { versions: mut seen, mut context, recalled } = self;
+        let claim = recalled.as_ref().map(|recalled| recalled.claim);
+        let mut deed = Deed::Operate(operation);
+        if let Some((dot, record)) = recalled.and_then(|recalled| recalled.known) {
+            deed = Deed::Again(dot);
+            // One read more: each side drops what the other one knows to be superseded.
+            let (theirs, seen_there) = (record.versions(), record.context());
+            let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
+            let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
+            seen.retain(|v| !seen_there.covers(v.dot) || has(theirs, v.dot));
+            seen.extend(new);
+            context.unite(&seen_there);
+        }
+        (Apply { seen, deed, connection }, context, claim)
+    }
+}
+
+/// When the value of a put expires, in Unix milliseconds. Zero: never.
+fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
+    if !keyspace.takes_lifetimes() {
+        return 0;
+    }
+    request.expires_ms.unwrap_or_else(|| match request.ttl_ms.unwrap_or(keyspace.ttl_ms) {
+        0 => 0,
+        ttl_ms => now.wall_ms.saturating_add(ttl_ms),
+    })
+}
+
+impl Node {
+    /// Creates the version of a write and sends it to the owners. A retry continues its earlier attempt.
+    pub(crate) fn start_write(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        request: &Request,
+        key: &Key,
+        update: Update,
+    ) -> Result<(), OpError> {
+        self.check_coordinates(step.now)?;
+        let keyspace = self.keyspace(key.keyspace)?;
+        let (policy, durability) = (keyspace.policy(), request.durability.unwrap_or(keyspace.durability));
+        let seats = self.seats(key, request.sloppy, (request.quorum, request.node_confirms))?;
+        let (mut value, mut expires_ms, mut past) = (None, 0, request.context.clone().unwrap_or_default());
+        let (mut apply, mut receipt, mut claim) = (None, None, None);
+        let print = match update {
+            Update::Put(bytes) => {
+                expires_ms = expiry_ms(request, keyspace, step.now);
+                fingerprint(key, Some(value.insert(bytes)))
+            }
+            Update::Delete => fingerprint(key, None),
+            Update::Apply(..) if !seats.owners.contains(&self.me) => return Err(self.lost_partition(request)),
+            Update::Apply(operation, basis) => {
+                receipt = request.request_id.map(|id| ReceiptId::of(id, key, &operation));
+                let print = fingerprint(key, Some(&operation));
+                let (begun, seen, of_retry) = basis.apply(operation, request.connection);
+                (apply, past, claim) = (Some(begun), seen, of_retry);
+                print
+            }
+        };
+        let version = self.version(step, value, expires_ms, policy, self.session_floor(request, key));
+        let mut op = Box::new(WriteOp::new(key.clone(), (version, past), seats, durability, policy));
+        (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
+        op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
+        // The request id is recorded after all checks, because only a running operation completes its entry.
+        if let Some(id) = request.request_id {
+            match if claim.is_some() { self.memory.resume(id, print) } else { self.memory.begin(id, print) } {
+                Seen::New => {}
+                Seen::Again(earlier) => self.continue_attempt(step.now, &mut op, earlier),
+                Seen::Done(reply) => {
+                    self.reply(step, waiter, reply);
+                    return Ok(());
+                }
+                Seen::UnderWay => return Err(OpError::UnderWay),
+                Seen::Different => {
+                    let text = "this request id belongs to another write. Nothing was written; choose a new id";
+                    return Err(OpError::Invalid(text.into()));
+                }
+            }
+        }
+        let (tag, bytes) = (self.tag(), op.bytes());
+        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request.request_id } });
+        self.begin_write(step, tag);
+        Ok(())
+    }
+
+    /// The error of an operation on a data type whose partition left this node during the quorum read.
+    fn lost_partition(&self, request: &Request) -> OpError {
+        if request.request_id.is_some_and(|id| self.memory.knows(id)) {
+            return self.forward_unknown(request);
+        }
+        OpError::NotNamed { refused: Refused::NotOwner.to_string() }
+    }
+
+    /// Makes a retry write the version of its earlier attempt, whose outcome is unknown, and not a second one.
+    fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: Name) {
+        let Name { dot, written, epoch, expires_ms, ordered } = earlier;
+        if op.policy.typed() {
+            if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
+                apply.deed = Deed::Again(dot);
+            }
+        } else if op.policy.causal && op.past.covers(dot) {
+            // The client has read the version of the earlier attempt, and now overwrites it.
+        } else if self.takes(epoch) {
+            op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
+        } else {
+            // Owners no longer accept the earlier epoch. The same write gets a timestamp above the earlier one.
+            let (written, dot) = (self.stamp(now, written), if op.policy.causal { dot } else { op.version.dot });
+            op.resume(Version { dot, written, ..op.version.clone() }, false);
+        }
+    }
+
+    /// Sends a write out, or out again under a new tag.
+    fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
+        op.table = self.tables.of(op.version.epoch);
+        if op.is_sloppy() {
+            self.hedges.insert((step.now.mono_us + self.limits.stand_in_after_ms * 1_000, tag));
+        }
+        self.send_write(step, tag, None);
+        self.call_stand_ins(step, tag);
+    }
+
+    /// A new version of this moment, with a timestamp above `above`. In a causal keyspace its dot has no counter yet:
+    /// our own disk will say.
+    fn version(
+        &mut self,
+        step: &Step<'_>,
+        value: Option<Bytes>,
+        expires_ms: u64,
+        policy: Policy,
+        above: Hlc,
+    ) -> Version {
+        let written = self.stamp(step.now, above);
+        let digest = value_digest(value.as_deref());
+        let nameless = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
+        let dot = if policy.causal { nameless } else { self.dot() };
+        Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value }
+    }
+
+    /// Sends a write's version to the owners that have not answered it, or to one of them. One without a name goes to
+    /// our own disk, once, and nowhere else.
+    pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
+        let (me, busy) = (self.me, self.is_closed_for(self.place_of(&op.key)));
+        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else { return };
+        let only = if op.is_nameless() {
+            if only.is_some() {
+                return;
+            }
+            let allowed = |(id, claim)| self.claims.allows(id, claim);
+            if !op.is_again() && !op.receipt.is_none_or(allowed) {
+                return self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
+            }
+            if !busy {
+                op.start_allocating_dot();
+            }
+            Some(me)
+        } else {
+            only
+        };
+        let (durability, policy, table, ordered) = (op.durability, op.policy, op.table, op.is_ordered());
+        // Above everything acknowledged it is by now: an owner that holds something later merges it.
+        let fresh = *waiter != Waiter::Nobody;
+        let asked = || {
+            let plain = WriteAsked::plain(op.key.clone(), op.version.clone(), op.past.clone(), fresh, durability);
+            WriteAsked { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain }
+        };
+        let wanted = |o: &NodeId| only.is_none_or(|only| only == *o);
+        let jobs: Vec<_> = op.unanswered().filter(wanted).map(|owner| (owner, asked())).collect();
+        let mut refused = false;
+        for (owner, asked) in jobs {
+            if owner == self.me && self.is_closed_for(self.place_of(&asked.key)) {
+                refused = true;
+            } else if owner == self.me {
+                self.write_here(step, JobFor::Own(tag), asked, policy);
+            } else {
+                let WriteAsked { key, version, past, fresh, durability, receipt, .. } = asked;
+                let message = Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt };
+                self.send(step, owner, message);
+            }
+        }
+        // Last: it may be the end of the operation.
+        if refused {
+            self.written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
+        }
+    }
+
+    /// An owner answered a write.
+    pub(crate) fn written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
+        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
+            if !self.recalled(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
+                self.mended(tag);
+            }
+            return;
+        };
+        if *waiter == Waiter::Nobody {
+            self.written_late(step, tag, owner, outcome);
+            return;
+        }
+        // There is nothing above it. Only damage makes such a timestamp, so it is this owner's alone.
+        let refused = WriteOutcome::Refused(Refused::StampFromFuture);
+        let outcome = match outcome {
+            WriteOutcome::StaleStamp { latest } if *latest >= Hlc::LAST => &refused,
+            outcome => outcome,
+        };
+        let next = op.answered(owner, outcome);
+        if let WriteOutcome::Minted { .. } | WriteOutcome::Applied { .. } = outcome {
+            // Now that it has a name, the other owners get it.
+            self.send_write(step, tag, None);
+        }
+        match next {
+            put::Next::Wait => self.call_stand_ins(step, tag),
+            put::Next::Merge => self.send_write(step, tag, Some(owner)),
+            put::Next::Restamp { above } => self.restamp(step, tag, above),
+            put::Next::AwaitEpoch { epoch } if epoch > self.state.epoch => {
+                self.awaiting_epoch.insert(tag, epoch);
+            }
+            put::Next::AwaitEpoch { .. } => self.restamp(step, tag, Hlc::ZERO),
+            // The table changed while it was asked.
+            put::Next::Done(_) if self.is_outdated(tag) => self.restamp(step, tag, Hlc::ZERO),
+            put::Next::Done(reply) => self.finish(step, tag, reply),
+        }
+    }
+
+    /// Writes again, above `above` and in the current epoch, under a new tag, so that answers to the one before are not
+    /// taken for answers to this one. The version has a new dot, which supersedes the first one's by its stamp. Not so
+    /// in a causal keyspace, where somebody may have seen the first one and written over it: the dot stays, so that it
+    /// is past under any stamp.
+    pub(crate) fn restamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
+        let seats = self.seats(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
+        // Nobody but an owner names it.
+        let names = |seats: &Seats| !op.is_nameless() || seats.owners.contains(&self.me);
+        let seats = match seats {
+            Ok(seats) if names(&seats) => seats,
+            // It was dropped with all that owners hold of it.
+            Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
+                return self.finish(step, tag, Err(error));
+            }
+            // Owners may hold what was sent before, whatever stands in the way now.
+            _ if !op.is_nameless() || op.is_again() => return self.finish(step, tag, Err(op.timed_out())),
+            Ok(_) => return self.finish(step, tag, Err(OpError::NotNamed { refused: Refused::NotOwner.to_string() })),
+            Err(error) => return self.finish(step, tag, Err(error)),
+        };
+        let Some(mut taken) = self.remove(tag) else { return };
+        let Kind::Write { op, .. } = &mut taken.kind else { return };
+        let Version { value, expires_ms, .. } = op.version.clone();
+        // Our clock does not follow a timestamp that is far ahead of it.
+        let mut version = self.version(step, value, expires_ms, op.policy, above.max(op.version.written));
+        if op.policy.causal {
+            version.dot = op.version.dot;
+        }
+        op.again(version, seats);
+        self.figures.restamps += 1;
+        let tag = self.tag();
+        self.insert(tag, taken);
+        self.begin_write(step, tag);
+    }
+}

@@ -1,0 +1,222 @@
+//! A few nodes with disks and a network that delivers in order, unless a test cuts it.
+
+use super::{Node, NodeOptions, SyncFigures};
+use crate::cluster::gossip::GossipSettings;
+use crate::cluster::{Entry, LEVEL, State};
+use crate::index::digest::{Age, Range};
+use crate::model::id::{Epoch, NodeId, PartitionId};
+use crate::model::limits::Limits;
+use crate::model::time::{Clocks, Hlc, Now};
+use crate::model::version::Version;
+use crate::protocol::answer::Reply;
+use crate::protocol::event::{Effect, Input, Ticket};
+use crate::protocol::exchange::Work;
+use crate::protocol::job::{Done, Job, MoveJob, MoveWork, WriteJob};
+use crate::protocol::message::{Message, WriteOutcome};
+use crate::replica::absorb;
+use crate::testing::{Disk, PARTITION_BITS, Rules, formed, job, key, version};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+pub(super) struct Town {
+    pub(super) state: State,
+    pub(super) nodes: BTreeMap<NodeId, (Node, Disk)>,
+    pub(super) now: Now,
+    /// Messages in flight: from, to, what.
+    pub(super) wire: VecDeque<(NodeId, NodeId, Message)>,
+    /// Entries on their way into the epoch log.
+    pub(super) log: VecDeque<Entry>,
+    /// Messages delivered so far, and after how many the next ones are lost.
+    pub(super) delivered: usize,
+    pub(super) cut_after: usize,
+    pub(super) records_read: usize,
+    pub(super) replies: Vec<(Ticket, Reply)>,
+    /// What is wrong with the resolvers of some nodes.
+    pub(super) rules: BTreeMap<NodeId, Rules>,
+    /// Partitions that disks are dropping, if that takes time: which ones, and what a node hears when it is done.
+    pub(super) drops: Option<Vec<(NodeId, PartitionId, Done)>>,
+}
+
+const BIRTH_MS: u64 = 1_800_000_000_000;
+
+impl Town {
+    pub(super) fn new(limits: &Limits) -> Self {
+        let state = formed(3, (3, 2, 2));
+        let now = Now { mono_us: 0, wall_ms: BIRTH_MS };
+        let mut town = Self {
+            nodes: BTreeMap::new(),
+            now,
+            wire: VecDeque::new(),
+            log: VecDeque::new(),
+            delivered: 0,
+            cut_after: usize::MAX,
+            records_read: 0,
+            replies: Vec::new(),
+            rules: BTreeMap::new(),
+            drops: None,
+            state,
+        };
+        for id in 1..=3 {
+            let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+            let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure: Vec::new() });
+            town.nodes.insert(NodeId(id), (node, Disk::default()));
+        }
+        for id in [1, 2, 3].map(NodeId) {
+            town.feed(id, Input::Cluster(Arc::new(town.state.clone())));
+            for peer in [1, 2, 3].map(NodeId).into_iter().filter(|peer| *peer != id) {
+                town.link(id, peer);
+            }
+        }
+        town
+    }
+
+    /// Another node joins, and shall own its share.
+    pub(super) fn join(&mut self, id: u64, limits: &Limits) {
+        let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the last one");
+        self.state.members.insert(NodeId(id), member);
+        self.state.asked += 1;
+        let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+        let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure: Vec::new() });
+        self.nodes.insert(NodeId(id), (node, Disk::default()));
+        self.tell();
+        for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
+            self.link(peer, NodeId(id));
+            self.link(NodeId(id), peer);
+        }
+    }
+
+    /// The process of a node ends, and another one starts with its disk.
+    pub(super) fn start_again(&mut self, id: u64, limits: &Limits) {
+        let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+        let unsure = crate::replica::scrub::unsure(self.disk(id)).expect("the disk reads");
+        let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure });
+        self.nodes.get_mut(&NodeId(id)).expect("a node of the town").0 = node;
+        self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
+        for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
+            self.link(NodeId(id), peer);
+        }
+    }
+
+    /// A stream to a peer is up, and with the one that comes from there its clock.
+    fn link(&mut self, id: NodeId, peer: NodeId) {
+        self.feed(id, Input::Link { peer, up: true });
+        self.feed(id, Input::Supports { peer, level: LEVEL });
+        self.feed(id, Input::Clock { from: peer, clock: self.clocks(peer) });
+    }
+
+    /// What the frames of a node say of its clocks.
+    pub(super) fn clocks(&self, node: NodeId) -> Clocks {
+        let (hybrid, wall_ms) = (self.nodes.get(&node).map(|(node, _)| node.clock()), self.now.wall_ms);
+        Clocks { hybrid: hybrid.unwrap_or_default().max(Hlc::from_ms(wall_ms)), wall_ms }
+    }
+
+    /// Everybody hears of the state of the epoch log.
+    pub(super) fn tell(&mut self) {
+        let state = Arc::new(self.state.clone());
+        for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.disk(id.0).digests(|digests| digests.learn(self.state.all_copies_max()));
+            self.feed(id, Input::Cluster(Arc::clone(&state)));
+        }
+    }
+
+    /// The leader does what is due.
+    pub(super) fn lead(&mut self) {
+        let due = self.state.due().expect("something is due");
+        self.apply(&due);
+    }
+
+    pub(super) fn disk(&self, id: u64) -> &Disk {
+        &self.nodes[&NodeId(id)].1
+    }
+
+    /// Writes to one node's disk alone, as if the others had been away.
+    pub(super) fn write(&mut self, id: u64, name: &str, at: u64) {
+        let version = Version { epoch: self.state.epoch, ..version(id, at, Hlc(at), Some("v")) };
+        let jobs = [WriteJob { fresh: false, ..job(&key(name), version) }];
+        let rules = self.rules.get(&NodeId(id)).copied().unwrap_or(Rules::Work);
+        assert_eq!(absorb(self.disk(id).ports(&rules), &jobs).0, [WriteOutcome::Held]);
+    }
+
+    pub(super) fn feed(&mut self, id: NodeId, input: Input) {
+        let rules = self.rules.get(&id).copied().unwrap_or(Rules::Work);
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let (node, disk) = self.nodes.get_mut(&id).expect("a node of the town");
+            let mut out = Vec::new();
+            node.step(self.now, input, &rules, &mut out);
+            for effect in out {
+                match effect {
+                    Effect::Send { to, message } => self.wire.push_back((id, to, message)),
+                    Effect::Disk(job) => {
+                        let reads_records = matches!(&job, Job::Compare(job) if !matches!(job.work, Work::Sums(_)));
+                        self.records_read += usize::from(reads_records);
+                        match (&mut self.drops, &job) {
+                            (Some(drops), Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) => {
+                                drops.push((id, *partition, job.run(disk.ports(&rules))));
+                            }
+                            _ => inputs.push_back(Input::Done(job.run(disk.ports(&rules)))),
+                        }
+                    }
+                    Effect::Reply { ticket, reply } => self.replies.push((ticket, reply)),
+                    Effect::Propose { entry } => self.log.push_back(entry),
+                    Effect::Datagram { .. } => {}
+                }
+            }
+        }
+    }
+
+    pub(super) fn deliver(&mut self) {
+        while let Some((from, to, message)) = self.wire.pop_front() {
+            self.delivered += 1;
+            if self.delivered <= self.cut_after {
+                self.feed(to, Input::Peer { from, clock: self.clocks(from), message });
+            }
+        }
+        if let Some(entry) = self.log.pop_front() {
+            self.apply(&entry);
+        }
+    }
+
+    /// The epoch log has one more entry, and everybody hears of it at once. A refused one changes nothing.
+    pub(super) fn apply(&mut self, entry: &Entry) {
+        if self.state.apply(entry).is_ok() {
+            self.tell();
+        }
+        self.deliver();
+    }
+
+    pub(super) fn pass(&mut self, ms: u64) {
+        for _ in 0..ms.div_ceil(100) {
+            self.now.mono_us += 100_000;
+            self.now.wall_ms += 100;
+            for id in self.nodes.keys().copied().collect::<Vec<_>>() {
+                self.feed(id, Input::Tick);
+            }
+            self.deliver();
+        }
+    }
+
+    pub(super) fn repair(&mut self, id: u64) {
+        self.feed(NodeId(id), Input::Repair { partition: None });
+        self.deliver();
+    }
+
+    pub(super) fn figures(&self, id: u64) -> SyncFigures {
+        self.nodes[&NodeId(id)].0.sync_figures()
+    }
+
+    pub(super) fn are_equal(&self) -> bool {
+        let sums = |id: u64, partition| {
+            let range = |age| Range {
+                partition: PartitionId(partition),
+                copies_min: 3,
+                epoch: self.state.epoch,
+                age,
+                purged: Epoch(0),
+                closed: Epoch(0),
+            };
+            self.disk(id).digests(|digests| Age::ALL.map(|age| digests.sums(range(age))))
+        };
+        (0..1 << PARTITION_BITS).all(|p| sums(1, p) == sums(2, p) && sums(2, p) == sums(3, p))
+    }
+}

@@ -1,0 +1,161 @@
+//! The errors that end a client request.
+
+use crate::model::id::{KeyspaceId, NodeId};
+use crate::port::TypeError;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Why a request failed, and what state it left. The text also says what to do next.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OpError {
+    /// The cluster has no ring yet.
+    #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
+    Forming { joined: u32, expected: u32 },
+    /// This node may not write yet: the epoch log has not granted its incarnation, or it has not heard another member's
+    /// clock since it started.
+    #[error(
+        "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
+         the epoch log, or for the clock of another node. Nothing was done; send the request to another node"
+    )]
+    NotAdmitted,
+    /// No such keyspace.
+    #[error("there is no keyspace with id {0}; nothing was done")]
+    UnknownKeyspace(KeyspaceId),
+    /// The request contradicts itself or a limit.
+    #[error("{0}")]
+    Invalid(String),
+    /// Beyond a limit of size.
+    #[error("{what} is {bytes}{}, the limit is {max}; nothing was done", unit(.what))]
+    TooLarge { what: &'static str, bytes: u64, max: u64 },
+    /// The node has reached its limit of running operations. Nothing was started.
+    #[error("this node is busy with {operations} operations; nothing was done. Try again later, or ask another node")]
+    Busy { operations: u64 },
+    /// Not enough owners answered in time.
+    #[error(
+        "{acks} of {owners} owners answered in time{}; the request needs {needed}. {}",
+        stand_ins(*.hints),
+        if *.write { "The write may be on more of them. To retry, send it to this node again with the same request id" }
+        else { "Nothing was changed; the request can be sent again" }
+    )]
+    Timeout { write: bool, acks: u8, needed: u8, owners: u8, hints: u8 },
+    /// The quorum can't be reached, because too many owners refused.
+    #[error(
+        "{acks} of {owners} owners {}{}; the request needs {needed}. The others refused ({refused}). {}",
+        if *.write { "stored the write" } else { "answered" },
+        stand_ins(*.hints),
+        if *.write { "The write is not undone, and may be on more owners. To retry, use the same request id" }
+        else { "Nothing was changed" }
+    )]
+    QuorumLost { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, refused: String },
+    /// A delete in a causal keyspace came without the context of a read.
+    #[error(
+        "a delete in a causal keyspace needs the causal context of a read; nothing was deleted. Read the key, and send \
+         the delete with the context of that answer"
+    )]
+    ContextNeeded,
+    /// The key has the most siblings that a key may have.
+    #[error(
+        "the key has the most siblings that a key may have: {max}, or 16 MiB together. {}. {}",
+        if *.acks == 0 && *.causal { "Nothing was written".into() }
+        else { alloc::format!("This write is on {acks} owners, and may be on others") },
+        unsettled(*.causal)
+    )]
+    TooManySiblings { max: u32, acks: u8, needed: u8, owners: u8, causal: bool },
+    /// The keyspace's data type did not do it. Nothing was written.
+    #[error("{error}; nothing was written")]
+    Type { error: TypeError },
+    /// In a causal keyspace the coordinator must store a write first, and this one can't.
+    #[error(
+        "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
+         the version. Nothing was written; send the write to another node"
+    )]
+    NotNamed { refused: String },
+    /// No owner of the key can be reached from this node.
+    #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
+    NoOwner,
+    /// The same request id is being worked on.
+    #[error(
+        "a request with this id is still running on this node, so this one was not started. Send it again later to get \
+         the outcome"
+    )]
+    UnderWay,
+    /// No replica can tell yet whether an earlier attempt of this operation was applied. This one was not.
+    #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
+    EarlierAttempt { silent: Vec<NodeId> },
+    /// This node's wall clock is ahead of most others by more than is allowed (negative: behind).
+    #[error(
+        "this node's clock is {} ms {} those of most other nodes; nothing was written. Send the write to another node, \
+         and correct this node's clock (NTP)",
+        offset_ms.unsigned_abs(),
+        if *offset_ms < 0 { "behind" } else { "ahead of" }
+    )]
+    ClockOff { offset_ms: i64 },
+    /// Too many owners run a release that does not know the request.
+    #[error(
+        "{} a release that does not support this request or one of its options; nothing was done. Upgrade {}, then \
+         send the request again",
+        runs(.nodes), names(.nodes)
+    )]
+    NotUpgraded { nodes: Vec<NodeId> },
+    /// The owners that answered in time have only versions older than one that the session has seen.
+    #[error(
+        "no owner that answered in time has the version of this key that the session has seen; nothing was changed. \
+         Try again when all owners are up, or read an older version without the session token"
+    )]
+    BehindSession,
+}
+
+fn forming(joined: u32, expected: u32) -> String {
+    match expected {
+        0 => "this node is starting, or belongs to no cluster yet".into(),
+        _ => alloc::format!("the cluster is forming: {joined} of {expected} nodes have joined"),
+    }
+}
+
+/// The unit of a size, as [`OpError::TooLarge`] shows it.
+fn unit(what: &str) -> &'static str {
+    if what.starts_with("the number") { "" } else { " bytes" }
+}
+
+/// Why a retry can't be decided yet.
+fn attempt(silent: &[NodeId]) -> String {
+    if silent.is_empty() {
+        return "another attempt of this operation is under way on another node".into();
+    }
+    let nodes = names(silent);
+    alloc::format!(
+        "an earlier attempt of this operation may have been applied by {nodes}, which did not answer in time"
+    )
+}
+
+fn names(nodes: &[NodeId]) -> String {
+    let mut all = String::new();
+    for node in nodes {
+        let comma = if all.is_empty() { "" } else { ", " };
+        all += &alloc::format!("{comma}{node}");
+    }
+    all
+}
+
+fn runs(nodes: &[NodeId]) -> String {
+    alloc::format!("{} {}", names(nodes), if nodes.len() == 1 { "runs" } else { "run" })
+}
+
+/// What a client or an operator does about too many siblings.
+const fn unsettled(causal: bool) -> &'static str {
+    if causal {
+        "Read the key, merge its siblings, and write the result with the context of that answer"
+    } else {
+        "The keyspace's resolver fails or is in quarantine: see `mks status`. Release it with `mks plugin alter NAME \
+         --release`, or alter the keyspace to another resolver"
+    }
+}
+
+/// What an error says of fallback nodes that keep hints.
+fn stand_ins(hints: u8) -> String {
+    match hints {
+        0 => String::new(),
+        1 => ", and 1 fallback node keeps a hint".into(),
+        hints => alloc::format!(", and {hints} fallback nodes keep hints"),
+    }
+}

@@ -1,0 +1,59 @@
+//! The interface of the logic: every input that a node takes, and every effect that it emits.
+
+use crate::cluster::{Entry, State};
+use crate::model::id::{Incarnation, NodeId, PartitionId};
+use crate::model::time::Clocks;
+use crate::protocol::answer::Reply;
+use crate::protocol::job::{Done, Job};
+use crate::protocol::message::Message;
+use crate::protocol::request::Request;
+use alloc::sync::Arc;
+use bytes::Bytes;
+
+/// Identifies a waiting client request. The server chooses it, and the reply carries it back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Ticket(pub u64);
+
+/// An event that the server passes to [`crate::node::Node::step`].
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// A client request. Exactly one [`Effect::Reply`] with this ticket follows.
+    Client { ticket: Ticket, request: Request },
+    /// A message from a peer, with the peer's clocks.
+    Peer { from: NodeId, clock: Clocks, message: Message },
+    /// A peer's clocks alone, which an idle peer sends periodically.
+    Clock { from: NodeId, clock: Clocks },
+    /// The level that a peer's release supports: see [`crate::cluster::LEVEL`].
+    Supports { peer: NodeId, level: u32 },
+    /// This node's stream to a peer came up or broke. Requests that were in flight on it are lost.
+    Link { peer: NodeId, up: bool },
+    /// A peer opened a new stream to this node. Answers that it sent over the previous stream may be lost.
+    Arrived { peer: NodeId },
+    /// A gossip datagram whose sender the server has authenticated.
+    Datagram { from: NodeId, incarnation: Incarnation, data: Bytes },
+    /// A job of [`Effect::Disk`] has ended.
+    Done(Done),
+    /// The new state of the cluster, after the node has applied entries of the epoch log.
+    Cluster(Arc<State>),
+    /// The time of [`crate::node::Node::next_wake`] has come.
+    Tick,
+    /// An operator requests anti-entropy of a partition (`None`: all) at once, including the writes of open epochs.
+    Repair { partition: Option<PartitionId> },
+    /// An operator requests a scrub of a partition (`None`: all that this node owns) at once.
+    Scrub { partition: Option<PartitionId> },
+}
+
+/// An action that the server must carry out for the logic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Effect {
+    /// Send a message to a peer. It may be lost.
+    Send { to: NodeId, message: Message },
+    /// Send a gossip datagram. It may be lost.
+    Datagram { to: NodeId, data: Bytes },
+    /// Run a job in its [`Job::queue`], and report its end with [`Input::Done`].
+    Disk(Job),
+    /// Reply to a client request.
+    Reply { ticket: Ticket, reply: Reply },
+    /// Propose an entry for the epoch log. A proposal may be lost: the logic repeats it until the state shows it.
+    Propose { entry: Entry },
+}

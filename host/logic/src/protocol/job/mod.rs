@@ -1,0 +1,218 @@
+//! Disk jobs: all work that the logic starts on this node's store or plugins, and does not wait for.
+//!
+//! The logic emits a [`Job`], the server queues it by [`Job::queue`] and calls [`Job::run`], and the logic gets a
+//! [`Done`]. So a new kind of job needs no change in the server.
+
+mod gc;
+mod hint;
+mod moves;
+mod plugin;
+mod record;
+mod scrub;
+
+pub use gc::{Purge, SealJob, SealOutcome, SealWork};
+pub use hint::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
+pub use moves::{MoveJob, MoveOutcome, MoveWork, Narrow};
+pub use plugin::{AskJob, Question, Told};
+pub use record::{Apply, CompareJob, Deed, ListJob, ReadJob, WriteJob};
+pub use scrub::{Checked, Looked, ScrubJob, ScrubOutcome, ScrubWork};
+
+use crate::model::id::Key;
+use crate::protocol::exchange::Found;
+use crate::protocol::message::{PageOutcome, ReadOutcome, Refused, WriteOutcome};
+use alloc::vec::Vec;
+
+/// Identifies a disk job within one process. A later job has a greater id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct JobId(pub u64);
+
+/// Work on this node's store or plugins. Each job ends with exactly one [`Done`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Job {
+    /// Merges a version into a record.
+    Write(WriteJob),
+    /// Reads a record or its digest.
+    Read(ReadJob),
+    /// Reads a page of records.
+    List(ListJob),
+    /// Calls the plugin of a keyspace for a reader.
+    Ask(AskJob),
+    /// Stores, loads or removes hints.
+    Hint(HintJob),
+    /// Reads digests or records for anti-entropy.
+    Compare(CompareJob),
+    /// Verifies records against their checksums and digests, or restores a damaged record.
+    Scrub(ScrubJob),
+    /// Flushes, surveys or removes the records of partitions that move.
+    Move(MoveJob),
+    /// Checks that hints are drained, or purges tombstones.
+    Seal(SealJob),
+}
+
+/// The queue in which a job must wait. Only one thread changes the store, so two merges of a key never overlap.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Queue {
+    /// The writer's next group commit. Hint jobs keep their order.
+    Commit,
+    /// The writer, between two commits, after all writes and hint jobs that were queued earlier.
+    Maintenance,
+    /// A reader. A client waits for the result.
+    Read,
+    /// The low-priority reader, so that the job never delays a client's read.
+    Background,
+    /// The thread that runs plugins for readers.
+    Plugin,
+}
+
+/// The result of a job. Each variant belongs to the [`Job`] in the same position.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Written(WriteOutcome),
+    Found(ReadOutcome),
+    Listed(PageOutcome),
+    Told(Told),
+    Hinted(HintOutcome),
+    Compared(Found),
+    Scrubbed(ScrubOutcome),
+    Moved(MoveOutcome),
+    Sealed(SealOutcome),
+}
+
+/// A finished job. Only [`Job::done`] creates one, so no kind of job can omit the keys that it changed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Done {
+    pub job: JobId,
+    pub outcome: Outcome,
+    /// The keys whose visible state the job may have changed. The node notifies their watchers.
+    pub changed: Vec<Key>,
+    /// A key whose stored record failed its checksum during the job. The node restores it from other owners.
+    pub damaged: Option<Key>,
+}
+
+impl Job {
+    #[must_use]
+    pub const fn id(&self) -> JobId {
+        match self {
+            Self::Write(WriteJob { job, .. })
+            | Self::Read(ReadJob { job, .. })
+            | Self::List(ListJob { job, .. })
+            | Self::Ask(AskJob { job, .. })
+            | Self::Hint(HintJob { job, .. })
+            | Self::Compare(CompareJob { job, .. })
+            | Self::Scrub(ScrubJob { job, .. })
+            | Self::Move(MoveJob { job, .. })
+            | Self::Seal(SealJob { job, .. }) => *job,
+        }
+    }
+
+    #[must_use]
+    pub const fn queue(&self) -> Queue {
+        match self {
+            Self::Write(_) | Self::Hint(_) => Queue::Commit,
+            Self::List(job) if job.ask.scans => Queue::Background,
+            Self::Read(_) | Self::List(_) => Queue::Read,
+            Self::Ask(_) => Queue::Plugin,
+            Self::Compare(_) => Queue::Background,
+            Self::Scrub(job) => match job.work {
+                ScrubWork::Look { .. } => Queue::Background,
+                ScrubWork::Check { .. } | ScrubWork::Mend { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
+            },
+            Self::Move(job) => match job.work {
+                // After a large drop, an engine needs long to find the next record. Writes must not wait for that.
+                MoveWork::Survey | MoveWork::Room => Queue::Background,
+                MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
+            },
+            Self::Seal(_) => Queue::Maintenance,
+        }
+    }
+
+    /// Ends the job with its outcome.
+    #[must_use]
+    pub fn done(self, outcome: Outcome) -> Done {
+        let job = self.id();
+        let damaged = match &self {
+            Self::Write(WriteJob { key, .. }) | Self::Read(ReadJob { key, .. }) => {
+                (outcome.refusal() == Some(Refused::DamagedRecord)).then(|| key.clone())
+            }
+            _ => None,
+        };
+        let changed = self.changed_keys(&outcome);
+        Done { job, outcome, changed, damaged }
+    }
+
+    /// The keys that readers may see changed after the job. No arm is a wildcard: new work must declare its keys.
+    fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
+        match self {
+            Self::Write(job) => {
+                // A write that failed in the store may be visible all the same.
+                let is_held = matches!(outcome, Outcome::Written(written) if written.is_held());
+                (is_held || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
+            }
+            Self::Scrub(job) => match job.work {
+                ScrubWork::Mend { key, .. } => alloc::vec![key],
+                ScrubWork::Look { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
+            },
+            Self::Move(job) => match job.work {
+                // The node has closed the watches of a lost partition or a dropped keyspace before it removes records.
+                MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
+                MoveWork::Flush | MoveWork::Survey | MoveWork::Room => Vec::new(),
+            },
+            Self::Seal(job) => match job.work {
+                // Readers see a purged key as absent before and after the purge.
+                SealWork::Purge(_) => Vec::new(),
+                SealWork::Marks | SealWork::Drain { .. } | SealWork::Flush => Vec::new(),
+            },
+            Self::Read(_) | Self::List(_) | Self::Ask(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
+        }
+    }
+}
+
+impl Outcome {
+    /// Why a job on records or hints was refused.
+    #[must_use]
+    pub const fn refusal(&self) -> Option<Refused> {
+        match self {
+            Self::Written(WriteOutcome::Refused(refused))
+            | Self::Found(ReadOutcome::Refused(refused))
+            | Self::Listed(PageOutcome::Refused(refused))
+            | Self::Hinted(HintOutcome::Refused(refused)) => Some(*refused),
+            _ => None,
+        }
+    }
+
+    /// Whether the store returned an error. The server then checks whether the store has stopped permanently.
+    #[must_use]
+    pub fn store_failed(&self) -> bool {
+        match self {
+            Self::Written(_) | Self::Found(_) | Self::Listed(_) | Self::Hinted(_) => {
+                self.refusal() == Some(Refused::Store)
+            }
+            Self::Told(_) => false,
+            Self::Compared(found) => matches!(found, Found::Failed),
+            Self::Scrubbed(outcome) => matches!(outcome, ScrubOutcome::Failed),
+            Self::Moved(outcome) => matches!(outcome, MoveOutcome::Failed),
+            Self::Sealed(outcome) => matches!(outcome, SealOutcome::Failed),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::record::Record;
+    use crate::model::time::Hlc;
+    use crate::testing::{job, key, version};
+
+    #[test]
+    fn a_job_names_its_key_unless_the_record_is_certainly_unchanged() {
+        let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))));
+        let changed = |outcome| write().done(Outcome::Written(outcome)).changed;
+        assert_eq!(changed(WriteOutcome::Held), [key("k")]);
+        assert_eq!(changed(WriteOutcome::Refused(Refused::Store)), [key("k")]);
+        assert_eq!(changed(WriteOutcome::StaleStamp { latest: Hlc(2) }), []);
+        let work = ScrubWork::Mend { key: key("k"), record: Record::default() };
+        let restored = Job::Scrub(ScrubJob { job: JobId(1), work }).done(Outcome::Scrubbed(ScrubOutcome::Mended));
+        assert_eq!(restored.changed, [key("k")]);
+    }
+}

@@ -1,0 +1,13 @@
+//! Everything that enters or leaves the logic: client requests, messages between nodes, disk jobs, inputs and effects.
+
+pub mod exchange;
+pub mod page;
+pub mod session;
+pub mod watch;
+pub mod operation;
+pub mod request;
+pub mod error;
+pub mod answer;
+pub mod message;
+pub mod job;
+pub mod event;

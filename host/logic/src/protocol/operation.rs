@@ -1,0 +1,237 @@
+//! The operations that clients request, and what the rest of the node must know about each.
+//!
+//! Rate limits, the audit log, metrics, rights and forwarding all ask this module, and do not match on [`Operation`].
+//! No match here has a wildcard arm, so the compiler names every fact that a new operation lacks.
+
+use crate::cluster::QUERIES_LEVEL;
+use crate::cluster::access::Right;
+use crate::model::context::Context;
+use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::protocol::page::{Listing, Span};
+use crate::protocol::watch::Poll;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// What a client request does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Stores a value.
+    Put { key: Key, value: Bytes },
+    /// Reads a value.
+    Get { key: Key },
+    /// Removes a value.
+    Delete { key: Key },
+    /// Several puts and deletes. Items are independent: there is no atomicity across keys.
+    Batch { items: Vec<Item> },
+    /// Changes a value by an operation of the keyspace's data type.
+    Apply { key: Key, operation: Bytes },
+    /// Queries a value through the keyspace's data type. An empty query returns the whole value.
+    View { key: Key, question: Bytes },
+    /// Reads one page of a range or a scan.
+    List(Listing),
+    /// Waits for changes of a partition, or reads them.
+    Watch(Box<Poll>),
+}
+
+/// One put or delete of a batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Item {
+    pub key: Key,
+    /// The new value. `None` deletes the key.
+    pub value: Option<Bytes>,
+    /// In a causal keyspace: the context of the read that this write follows.
+    pub context: Option<Context>,
+    /// When the value expires, in Unix milliseconds. It overrides the expiry of the batch. Zero: never.
+    pub expires_ms: Option<u64>,
+}
+
+/// Declares [`OperationKind`] from one row for each kind.
+macro_rules! kinds {
+    ($($kind:ident: $name:literal, $right:ident, $level:expr;)*) => {
+        /// An [`Operation`] without its arguments, as metrics, rights and the audit log distinguish operations.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum OperationKind { $($kind,)* }
+
+        impl OperationKind {
+            /// All kinds, in the order of their discriminants.
+            pub const ALL: [Self; [$($name,)*].len()] = [$(Self::$kind,)*];
+
+            /// The name of the kind in metric labels and in the audit log.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$kind => $name,)* }
+            }
+
+            /// The right that a user needs on the keyspace.
+            #[must_use]
+            pub const fn right(self) -> Right {
+                match self { $(Self::$kind => Right::$right,)* }
+            }
+
+            /// The lowest level of a release that can coordinate an operation of this kind.
+            #[must_use]
+            pub const fn level(self) -> u32 {
+                match self { $(Self::$kind => $level,)* }
+            }
+        }
+    };
+}
+
+kinds! {
+    Put: "put", Write, 0;
+    Get: "get", Read, 0;
+    Delete: "delete", Write, 0;
+    Batch: "batch", Write, 0;
+    Apply: "apply", Write, 0;
+    View: "view", Read, 0;
+    Range: "range", Read, QUERIES_LEVEL;
+    Scan: "scan", Read, QUERIES_LEVEL;
+    Watch: "watch", Read, QUERIES_LEVEL;
+}
+
+/// The data that an operation reads or writes.
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'a> {
+    /// One key, with the value or plugin input that the client sent for it.
+    Key(&'a Key, Option<&'a Bytes>),
+    /// Consecutive keys of one partition.
+    Span(&'a Span),
+    /// The items of a batch, which may be in any keyspaces and partitions.
+    Items(&'a [Item]),
+}
+
+/// One key or span of an operation: the unit of rate limits and of the audit log.
+#[derive(Clone, Copy, Debug)]
+pub struct Access<'a> {
+    /// The kind of the operation. An item of a batch counts as a put or a delete.
+    pub kind: OperationKind,
+    pub keyspace: KeyspaceId,
+    /// `None` for a span.
+    pub key: Option<&'a Key>,
+    /// The size of the key and of its value or plugin input. Zero for a span.
+    pub bytes: usize,
+}
+
+impl<'a> Access<'a> {
+    fn of_key(kind: OperationKind, key: &'a Key, payload: Option<&Bytes>) -> Self {
+        let bytes = key.partition_key.len() + key.sort_key.len() + payload.map_or(0, Bytes::len);
+        Self { kind, keyspace: key.keyspace, key: Some(key), bytes }
+    }
+}
+
+impl Operation {
+    #[must_use]
+    pub const fn kind(&self) -> OperationKind {
+        match self {
+            Self::Put { .. } => OperationKind::Put,
+            Self::Get { .. } => OperationKind::Get,
+            Self::Delete { .. } => OperationKind::Delete,
+            Self::Batch { .. } => OperationKind::Batch,
+            Self::Apply { .. } => OperationKind::Apply,
+            Self::View { .. } => OperationKind::View,
+            Self::List(Listing { scans: false, .. }) => OperationKind::Range,
+            Self::List(Listing { scans: true, .. }) => OperationKind::Scan,
+            Self::Watch(_) => OperationKind::Watch,
+        }
+    }
+
+    #[must_use]
+    pub fn target(&self) -> Target<'_> {
+        match self {
+            Self::Get { key } | Self::Delete { key } => Target::Key(key, None),
+            Self::Put { key, value } => Target::Key(key, Some(value)),
+            Self::Apply { key, operation } => Target::Key(key, Some(operation)),
+            Self::View { key, question } => Target::Key(key, Some(question)),
+            Self::Batch { items } => Target::Items(items),
+            Self::List(listing) => Target::Span(&listing.span),
+            Self::Watch(poll) => Target::Span(&poll.span),
+        }
+    }
+
+    /// The key, if the operation has exactly one.
+    #[must_use]
+    pub fn key(&self) -> Option<&Key> {
+        match self.target() {
+            Target::Key(key, _) => Some(key),
+            Target::Span(_) | Target::Items(_) => None,
+        }
+    }
+
+    /// The keyspace and the partition of the operation. A batch has none.
+    #[must_use]
+    pub fn place(&self, partition_bits: u8) -> Option<(KeyspaceId, PartitionId)> {
+        match self.target() {
+            Target::Key(key, _) => Some((key.keyspace, key.place(partition_bits).partition)),
+            Target::Span(span) => Some(span.place()),
+            Target::Items(_) => None,
+        }
+    }
+
+    /// Calls `visit` for each key or span of the operation.
+    pub fn for_each_access<'a>(&'a self, mut visit: impl FnMut(Access<'a>)) {
+        match self.target() {
+            Target::Key(key, payload) => visit(Access::of_key(self.kind(), key, payload)),
+            Target::Span(span) => visit(Access { kind: self.kind(), keyspace: span.keyspace, key: None, bytes: 0 }),
+            Target::Items(items) => {
+                items.iter().for_each(|item| visit(Access::of_key(item.kind(), &item.key, item.value.as_ref())));
+            }
+        }
+    }
+
+    /// The size of all keys, values, span boundaries and contexts that the operation holds in memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let mut bytes = match self.target() {
+            Target::Key(..) => 0,
+            Target::Span(span) => span.start.len() + span.end.len(),
+            Target::Items(items) => items.iter().filter_map(|item| item.context.as_ref()).map(Context::bytes).sum(),
+        };
+        self.for_each_access(|access| bytes += access.bytes);
+        bytes
+    }
+
+    /// How many operations this one counts for in the coordinator's limit. Each item of a batch counts.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        match self.target() {
+            Target::Key(..) | Target::Span(_) => 1,
+            Target::Items(items) => items.len(),
+        }
+    }
+
+    /// Whether the operation changes nothing, so that a node may safely run it twice.
+    #[must_use]
+    pub const fn reads(&self) -> bool {
+        matches!(self.kind().right(), Right::Read)
+    }
+
+    /// Whether the operation is a long poll, whose duration is no latency.
+    #[must_use]
+    pub fn is_long_poll(&self) -> bool {
+        matches!(self, Self::Watch(poll) if poll.waits)
+    }
+}
+
+impl Item {
+    #[must_use]
+    pub const fn kind(&self) -> OperationKind {
+        if self.value.is_some() { OperationKind::Put } else { OperationKind::Delete }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::key;
+
+    #[test]
+    fn each_item_of_a_batch_is_an_access_of_its_own_kind_and_size() {
+        let item = |name, value| Item { key: key(name), value, context: None, expires_ms: None };
+        let batch = Operation::Batch { items: vec![item("ab", Some("xyz".into())), item("c", None)] };
+        let mut accesses = Vec::new();
+        batch.for_each_access(|access| accesses.push((access.kind.name(), access.bytes)));
+        assert_eq!(accesses, [("put", 5), ("delete", 1)]);
+        assert_eq!((batch.bytes(), batch.count(), batch.key(), batch.reads()), (6, 2, None, false));
+    }
+}

@@ -1,0 +1,193 @@
+//! Session guarantees: read-your-writes and monotonic reads through any node, at any read quorum.
+//!
+//! The client carries the whole state as a token. It lists the latest timestamp that the session saw for each of its
+//! last [`KEYS_MAX`] keys. Where a timestamp can't decide, a read asks enough owners to overlap every write quorum.
+
+use crate::cluster::State;
+use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::time::Hlc;
+use alloc::vec::Vec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Keys that a session lists.
+pub const KEYS_MAX: usize = 16;
+/// An entry has a key's hash, one bit that marks a write, and a timestamp.
+const ENTRY_BYTES: usize = 12;
+/// One read in 4 billion takes the timestamp of another key for its own. It may time out, and is never stale.
+const HASH_BITS: u32 = 36;
+/// Enough until the year 2248.
+const STAMP_BITS: u32 = 59;
+const STAMP_MAX: u64 = (1 << STAMP_BITS) - 1;
+/// [`Session::evicted`] keeps the upper 32 bits of a timestamp: steps of two seconds.
+const EVICTED_SHIFT: u32 = STAMP_BITS - u32::BITS;
+
+/// What one client has read and written.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Session {
+    /// The least recently used key comes first.
+    entries: Vec<Entry>,
+    /// The latest timestamp of a written key that is no longer listed, rounded up.
+    evicted: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Entry {
+    hash: u64,
+    wrote: bool,
+    latest: Hlc,
+}
+
+fn hash(key: &Key) -> u64 {
+    let seed = xxh3_64_with_seed(&key.partition_key, key.keyspace.0.into());
+    xxh3_64_with_seed(&key.sort_key, seed) >> (u64::BITS - HASH_BITS)
+}
+
+impl Session {
+    /// Notes an acknowledged write of the session.
+    pub fn wrote(&mut self, key: &Key, written: Hlc) {
+        self.note(Entry { hash: hash(key), wrote: true, latest: written });
+    }
+
+    /// Notes the latest timestamp that a read saw, tombstones included.
+    pub fn read(&mut self, key: &Key, latest: Hlc) {
+        self.note(Entry { hash: hash(key), wrote: false, latest });
+    }
+
+    fn note(&mut self, mut entry: Entry) {
+        entry.latest = entry.latest.min(Hlc(STAMP_MAX));
+        if let Some(at) = self.entries.iter().position(|listed| listed.hash == entry.hash) {
+            let before = self.entries.remove(at);
+            entry.wrote |= before.wrote;
+            entry.latest = entry.latest.max(before.latest);
+        }
+        self.entries.push(entry);
+        if self.entries.len() > KEYS_MAX {
+            let oldest = self.entries.remove(0);
+            if oldest.wrote {
+                let rounded = u32::try_from(oldest.latest.0.div_ceil(1 << EVICTED_SHIFT)).unwrap_or(u32::MAX);
+                self.evicted = self.evicted.max(rounded);
+            }
+        }
+    }
+
+    /// The latest timestamp that the session saw of a key, if the key is listed.
+    #[must_use]
+    pub fn latest(&self, key: &Key) -> Option<Hlc> {
+        let hash = hash(key);
+        self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
+    }
+
+    /// The read quorum that the session needs instead of `asked`. `None`, in both places, is the keyspace's own. A page
+    /// of keys has no `key`.
+    #[must_use]
+    pub fn read_quorum(
+        &self,
+        state: &State,
+        (keyspace, partition): (KeyspaceId, PartitionId),
+        key: Option<&Key>,
+        asked: Option<u8>,
+    ) -> Option<u8> {
+        let evicted_are_everywhere = u64::from(self.evicted) << EVICTED_SHIFT <= state.sealed(partition).clock.0;
+        let knows_key = key.is_some_and(|key| evicted_are_everywhere || self.latest(key).is_some());
+        if knows_key && last_write_wins(state, keyspace) {
+            return asked;
+        }
+        let tables = state.tables(partition, keyspace);
+        let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
+        let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
+        // The keyspace's own quorum follows changes of N, so it is preferred where it is enough.
+        Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
+    }
+
+    /// The timestamp that a read of this key must reach, and that a write must exceed.
+    #[must_use]
+    pub fn floor(&self, state: &State, key: &Key) -> Hlc {
+        self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
+    }
+
+    /// Up to 196 bytes for [`Self::from_bytes`].
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut bytes = self.evicted.to_le_bytes().to_vec();
+        for Entry { hash, wrote, latest } in &self.entries {
+            let packed = u128::from(hash << 1 | u64::from(*wrote)) << STAMP_BITS | u128::from(latest.0);
+            bytes.extend_from_slice(&packed.to_le_bytes()[..ENTRY_BYTES]);
+        }
+        bytes
+    }
+
+    /// Reads what [`Self::to_bytes`] wrote. `None`: the length is wrong.
+    #[must_use]
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (evicted, rest) = bytes.split_first_chunk()?;
+        let (entries, []) = rest.as_chunks::<ENTRY_BYTES>() else { return None };
+        let entry = |bytes: &[u8; ENTRY_BYTES]| {
+            let packed = bytes.iter().rfold(0, |packed, byte| packed << 8 | u128::from(*byte));
+            let head = (packed >> STAMP_BITS) as u64;
+            Entry { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & STAMP_MAX) }
+        };
+        (entries.len() <= KEYS_MAX)
+            .then(|| Self { entries: entries.iter().map(entry).collect(), evicted: u32::from_le_bytes(*evicted) })
+    }
+}
+
+fn last_write_wins(state: &State, keyspace: KeyspaceId) -> bool {
+    state.keyspaces.get(&keyspace).is_some_and(|keyspace| keyspace.purges())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{CARTS, PARTITION_BITS, formed, key};
+    use proptest::prelude::*;
+
+    fn quorum(session: &Session, state: &State, key: &Key) -> Option<u8> {
+        session.read_quorum(state, (key.keyspace, key.place(PARTITION_BITS).partition), Some(key), Some(1))
+    }
+
+    #[test]
+    fn only_an_evicted_write_makes_reads_of_unlisted_keys_ask_more_owners() {
+        let (state, mut session) = (formed(3, (3, 1, 2)), Session::default());
+        let read_others =
+            |session: &mut Session| (0..KEYS_MAX).for_each(|i| session.read(&key(&i.to_string()), Hlc(9)));
+        session.read(&key("read"), Hlc(5));
+        read_others(&mut session);
+        assert_eq!(quorum(&session, &state, &key("read")), Some(1));
+        session.wrote(&key("written"), Hlc(7));
+        session.read(&key("written"), Hlc(7));
+        assert_eq!(
+            (quorum(&session, &state, &key("written")), session.floor(&state, &key("written"))),
+            (Some(1), Hlc(7))
+        );
+        read_others(&mut session);
+        assert_eq!(quorum(&session, &state, &key("written")), Some(2));
+        assert_eq!(quorum(&session, &state, &key("0")), Some(1));
+    }
+
+    #[test]
+    fn where_timestamps_do_not_decide_a_read_overlaps_every_write_quorum() {
+        let cart = Key { keyspace: CARTS, ..key("cart") };
+        let mut session = Session::default();
+        session.wrote(&cart, Hlc(7));
+        assert_eq!(quorum(&session, &formed(3, (3, 1, 1)), &cart), Some(3));
+        assert_eq!(quorum(&session, &formed(3, (3, 2, 2)), &cart), None);
+        assert_eq!(session.floor(&formed(3, (3, 2, 2)), &cart), Hlc::ZERO);
+    }
+
+    proptest! {
+        #[test]
+        fn a_session_reads_back_and_stays_small(steps: Vec<(u8, u64, bool)>) {
+            let mut session = Session::default();
+            for (name, latest, wrote) in steps {
+                session.note(Entry { hash: hash(&key(&name.to_string())), wrote, latest: Hlc(latest >> (name % 16)) });
+            }
+            prop_assert!(session.to_bytes().len() <= 196);
+            prop_assert_eq!(Session::from_bytes(&session.to_bytes()), Some(session));
+        }
+
+        #[test]
+        fn any_bytes_are_refused_or_read_exactly(bytes: Vec<u8>) {
+            prop_assert!(Session::from_bytes(&bytes).is_none_or(|session| session.to_bytes() == bytes));
+        }
+    }
+}

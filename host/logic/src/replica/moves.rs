@@ -1,0 +1,292 @@
+//! Work on a node's own store for partitions that move, and what people see of a move.
+//!
+//! Who owns what is agreed on in [`crate::cluster`]; when a partition is fetched, handed over and dropped is decided in
+//! [`crate::node`]. Here is what its disk does for that.
+
+use crate::index::digest::{self, Delta};
+use crate::index::metadata::Outline;
+use crate::index::tombstones;
+use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, NodeId, PartitionId, Place};
+use crate::model::record::Record;
+use crate::port::{Change, Durability, StoreError, Table};
+use crate::protocol::job::{MoveOutcome, MoveWork, Narrow};
+use crate::replica::{Ports, scrub};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::ControlFlow;
+
+mod sweep;
+
+/// Records that one part of a drop looks at, so that writes need not wait long for it.
+const DROP_RECORDS_MAX: usize = 1_024;
+/// Bytes of records after which a part of work on the writer's thread looks at no further one.
+pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
+
+/// A partition on its way in or out of this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Moving {
+    /// Which.
+    pub partition: PartitionId,
+    /// To this node, or away from it.
+    pub way: Way,
+    /// How far it is.
+    pub phase: Phase,
+    /// Owners that it was compared with, ...
+    pub compared: u8,
+    /// ... and how many it must be.
+    pub needed: u8,
+    /// Records that were sent or received.
+    pub records: u64,
+    /// Bytes sent and received, about.
+    pub bytes: u64,
+    /// Why it did not go on, the last time that it did not.
+    pub error: Option<MoveError>,
+}
+
+/// See [`Moving::way`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Way {
+    /// This node gains it.
+    In,
+    /// This node owned it, and hands it over.
+    Out,
+}
+
+/// See [`Moving::phase`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// For its turn, or for an owner that can't be reached.
+    Waiting,
+    /// With that owner.
+    Comparing(NodeId),
+    /// It makes what it fetched survive a power cut.
+    Flushing,
+    /// It holds everything; the epoch log is yet to say so.
+    Held,
+    /// The owners hold what is here by now. It stays for a while, should this node own it again soon.
+    Kept,
+    /// It is removed when those before it are.
+    Due,
+    /// It removes that.
+    Dropping,
+}
+
+impl Phase {
+    /// For people and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Comparing(_) => "comparing",
+            Self::Flushing => "flushing",
+            Self::Held => "held",
+            Self::Kept => "kept",
+            Self::Due => "due",
+            Self::Dropping => "dropping",
+        }
+    }
+}
+
+/// Why a move does not go on. It is tried again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MoveError {
+    /// There is no stream to an owner. Whether that owner is down is for gossip to say.
+    #[error("this node has no connection to {0}; it tries again")]
+    Unreachable(NodeId),
+    /// The comparison with an owner was refused, or its connection broke.
+    #[error("the comparison with {0} was refused or interrupted; this node tries again")]
+    Failed(NodeId),
+    /// Some records were not stored.
+    #[error("some records were not taken by {0} or this node: a disk is full or fails, or a clock is wrong")]
+    Partial(NodeId),
+    /// The other node resolves conflicts with another version of the plugin.
+    #[error("{0} resolves conflicts with another version of the plugin: check the plugins of both nodes")]
+    PluginDrift(NodeId),
+    /// Our own store failed.
+    #[error("this node's store failed")]
+    Store,
+}
+
+/// Does the work.
+#[must_use]
+pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
+    let done = match work {
+        MoveWork::Flush => ports.store.apply(Vec::new(), Durability::Sync).map(|()| MoveOutcome::Flushed),
+        MoveWork::Survey => survey(ports),
+        MoveWork::Room => Ok(MoveOutcome::Room(ports.store.stats().free)),
+        MoveWork::Drop { partition, only, after } => drop_part(ports, *partition, only.as_ref(), after),
+        MoveWork::Sweep { next, from } => sweep::sweep(ports, *next, from),
+    };
+    done.unwrap_or(MoveOutcome::Failed)
+}
+
+/// What the sums know, and the first record of each partition besides: a damaged one is in no sum.
+fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
+    let mut held: BTreeSet<(PartitionId, u8)> = ports.digests.held().into_iter().collect();
+    let mut start = Some(Bytes::new());
+    while let Some(from) = start.take() {
+        let mut first = None;
+        ports.store.scan(Table::Records, &from, None, &mut |key, _| {
+            first = Some(Bytes::copy_from_slice(key));
+            ControlFlow::Break(())
+        })?;
+        let Some((key, place)) = first.and_then(|key| Place::of_engine_key(&key).map(|place| (key, place))) else {
+            break;
+        };
+        let copies = Key::from_engine_key(&key).and_then(|key| ports.digests.copies(key.keyspace));
+        held.extend(copies.map(|copies| (place.partition, copies)));
+        start = place.partition.0.checked_add(1).map(|next| Bytes::copy_from_slice(&next.to_be_bytes()));
+    }
+    Ok(MoveOutcome::Surveyed(held.into_iter().collect()))
+}
+
+/// Whether a record goes when a partition is dropped, `None` being all of it.
+fn goes(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&Narrow>) -> bool {
+    let Some(Narrow { below, keyspaces }) = only else { return true };
+    let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
+    copies.is_some_and(|copies| copies < *below)
+}
+
+/// What must be added to the sums so that nothing of the keyspaces that go is in them.
+fn without(ports: Ports<'_>, partition: PartitionId, goes: impl Fn(KeyspaceId) -> bool) -> Vec<Delta> {
+    let nothing = BTreeMap::new();
+    let of = |bucket: u32| ports.digests.correct(partition, bucket as u16, &nothing);
+    (0..BUCKETS).flat_map(of).filter(|delta| goes(delta.keyspace)).collect()
+}
+
+/// Removes records from `after` on, and the sums over them in the same batch; behind the last one, what is noted of
+/// them. Others may count on it when all are gone, so only the last batch is synced, and with it those before it.
+fn drop_part(
+    ports: Ports<'_>,
+    partition: PartitionId,
+    only: Option<&Narrow>,
+    after: &Bytes,
+) -> Result<MoveOutcome, StoreError> {
+    let (start, end) = partition.engine_keys();
+    let start = if after.is_empty() { start } else { [after, &[0][..]].concat().into() };
+    let (mut batch, mut deltas, mut records, mut last) = (Vec::new(), Vec::new(), 0, after.clone());
+    let (mut seen, mut bytes, mut more) = (0, 0, false);
+    ports.store.scan(Table::Records, &start, Some(&end), &mut |key, value| {
+        (seen, bytes) = (seen + 1, bytes + value.len());
+        last = Bytes::copy_from_slice(key);
+        let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
+        if goes(ports, keyspace, only) {
+            let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
+            let rows = Outline::of(&record).rows;
+            if let Some(keyspace) = keyspace {
+                digest::difference(key, keyspace, &rows, &[], &mut deltas);
+            }
+            records += 1;
+            batch.push(Change::Delete { table: Table::Records, key: last.clone() });
+            if let Some(tombstone) = tombstones::tombstone(&rows).filter(|_| only.is_none()) {
+                let key = tombstones::note_key(partition, tombstone.epoch, key);
+                batch.push(Change::Delete { table: Table::Digests, key });
+            }
+        }
+        more = seen == DROP_RECORDS_MAX || bytes >= PART_BYTES_MAX;
+        if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    if only.is_none() {
+        // With the first record: what is left of a partition must not pass for purged.
+        batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
+    }
+    remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
+    if more {
+        return Ok(MoveOutcome::Dropped { records, next: Some(last) });
+    }
+    // Damaged records did not say what they had added.
+    let left = without(ports, partition, |keyspace| goes(ports, Some(keyspace), only));
+    if !left.is_empty() {
+        remove(ports, Vec::new(), left, Durability::Sync)?;
+    }
+    let more = only.is_none() && drop_notes(ports, partition)?;
+    Ok(MoveOutcome::Dropped {
+        records,
+        next: more.then_some(if last.is_empty() { partition.engine_keys().0 } else { last }),
+    })
+}
+
+/// Removes notes that are left of a partition, as a key may have several; true when there may be more.
+fn drop_notes(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
+    let (mut batch, (start, end)) = (Vec::new(), tombstones::notes_span(partition, Epoch(u64::MAX - 1)));
+    ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
+        batch.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
+        if batch.len() == DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    let more = batch.len() == DROP_RECORDS_MAX;
+    // One that stays says nothing that is not looked up.
+    ports.store.apply(batch, Durability::Os)?;
+    Ok(more)
+}
+
+fn remove(
+    ports: Ports<'_>,
+    mut batch: Vec<Change>,
+    deltas: Vec<Delta>,
+    durability: Durability,
+) -> Result<(), StoreError> {
+    let record = |change: &Change| match change {
+        Change::Delete { table: Table::Records, key } => Some(key.clone()),
+        _ => None,
+    };
+    let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
+    // Should a key come back, its record may not know all the dots that were minted here.
+    ports.mints.lost();
+    batch.extend(ports.digests.stage(deltas));
+    let done = ports.store.apply(batch, durability);
+    ports.digests.settle(done.is_ok());
+    gone.iter().for_each(|key| ports.outlines.forget(key));
+    done
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::time::Hlc;
+    use crate::port::{Read, Store};
+    use crate::protocol::job::WriteJob;
+    use crate::replica::absorb;
+    use crate::testing::{Disk, LWW, PARTITION_BITS, Rules, job, version};
+
+    /// Engines without range tombstones refuse to remove a whole partition at once, and writers would wait for it.
+    #[test]
+    fn a_partition_is_dropped_in_parts_until_nothing_of_it_is_left() {
+        const KEYS: u64 = 3 * DROP_RECORDS_MAX as u64;
+        let disk = Disk::default();
+        let key = |partition_key: &'static str, n: u64| Key {
+            keyspace: LWW,
+            partition_key: partition_key.into(),
+            sort_key: n.to_be_bytes().to_vec().into(),
+        };
+        let partition = |name| key(name, 0).place(PARTITION_BITS).partition;
+        let (gone, other) = (partition("a"), partition("b"));
+        assert_ne!(gone, other);
+        for n in 1..=KEYS {
+            let written = |name| job(&key(name, n), version(1, n, Hlc(n), None));
+            let jobs = [written("a"), written("b")].map(|job| WriteJob { durability: Durability::Os, ..job });
+            assert!(absorb(disk.ports(&Rules::Work), &jobs).0.iter().all(|outcome| outcome.is_held()));
+        }
+        disk.apply(alloc::vec![tombstones::mark(gone, crate::cluster::Mark::default())], Durability::Os).unwrap();
+        let (mut after, mut parts, mut removed) = (Bytes::new(), 0, 0);
+        loop {
+            let part = MoveWork::Drop { partition: gone, only: None, after };
+            let MoveOutcome::Dropped { records, next } = work(disk.ports(&Rules::Work), &part) else { panic!() };
+            (parts, removed) = (parts + 1, removed + records);
+            let Some(next) = next else { break };
+            after = next;
+            assert!(parts < 20);
+        }
+        assert_eq!((removed, disk.digests(|digests| digests.held())), (KEYS, alloc::vec![(other, 3)]));
+        let mut notes = BTreeMap::new();
+        disk.scan(Table::Digests, tombstones::MARKS_SPAN.0, None, &mut |key, _| {
+            let of = tombstones::read_note_key(key)
+                .and_then(|(_, key)| Place::of_engine_key(key))
+                .map(|place| place.partition);
+            *notes.entry(of).or_insert(0) += 1;
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        assert_eq!(notes, BTreeMap::from([(Some(other), KEYS)]), "no mark is left either");
+    }
+}

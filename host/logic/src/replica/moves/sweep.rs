@@ -1,0 +1,145 @@
+//! Removes what is left of dropped keyspaces.
+//!
+//! The sums say which partitions have any. They are cleared last, and a node that stops before that goes on when it
+//! starts again.
+
+use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, without};
+use crate::index::metadata::Outline;
+use crate::index::tombstones;
+use crate::model::id::{KeyspaceId, PartitionId, Place};
+use crate::model::record::Record;
+use crate::port::{Change, Durability, StoreError, Table};
+use crate::protocol::job::MoveOutcome;
+use crate::replica::Ports;
+use crate::replica::seek::{keyspace_of, next_place, prefix_of};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::ControlFlow;
+
+/// Places that one part looks up, so that writes need not wait long for it.
+const LOOKS_MAX: usize = 256;
+
+pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<MoveOutcome, StoreError> {
+    let is_dropped = |keyspace: KeyspaceId| keyspace < next && ports.digests.copies(keyspace).is_none();
+    let Some(partition) = ports.digests.dropped(next) else {
+        return Ok(MoveOutcome::Swept { records: 0, next: None });
+    };
+    let is_within = Place::of_engine_key(from).is_some_and(|place| place.partition == partition);
+    let start = if is_within { from.clone() } else { partition.engine_keys().0 };
+    let (records, rest) = remove_from(ports, partition, start, next, is_dropped)?;
+    if rest.is_none() {
+        let left = without(ports, partition, is_dropped);
+        remove(ports, Vec::new(), left, Durability::Os)?;
+    }
+    // After this partition comes the next one that has any.
+    Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
+}
+
+/// Removes records from `start` to the end of the partition, or as many as one part may. Returns how many, and where to
+/// go on.
+fn remove_from(
+    ports: Ports<'_>,
+    partition: PartitionId,
+    start: Bytes,
+    next: KeyspaceId,
+    is_dropped: impl Fn(KeyspaceId) -> bool,
+) -> Result<(u64, Option<Bytes>), StoreError> {
+    let end = partition.engine_keys().1;
+    let (mut batch, mut records, mut bytes, mut looks) = (Vec::new(), 0, 0, 0);
+    let mut rest = Some(start);
+    while let Some(from) = rest.take_if(|_| looks < LOOKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX) {
+        looks += 1;
+        ports.store.scan(Table::Records, &from, Some(&end), &mut |key, value| {
+            let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };
+            if !is_dropped(keyspace_of(prefix)) {
+                let first = |from: u32| (from..next.0).find(|id| is_dropped(KeyspaceId(*id)));
+                rest = next_place(prefix, first).filter(|place| *place < end);
+                return ControlFlow::Break(());
+            }
+            batch.push(Change::Delete { table: Table::Records, key: Bytes::copy_from_slice(key) });
+            let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
+            if let Some(tombstone) = tombstones::tombstone(&Outline::of(&record).rows) {
+                let key = tombstones::note_key(partition, tombstone.epoch, key);
+                batch.push(Change::Delete { table: Table::Digests, key });
+            }
+            (records, bytes) = (records + 1, bytes + value.len());
+            if records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX {
+                return ControlFlow::Continue(());
+            }
+            rest = Some([key, &[0][..]].concat().into());
+            ControlFlow::Break(())
+        })?;
+    }
+    remove(ports, batch, Vec::new(), Durability::Os)?;
+    Ok((records as u64, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::index::digest::recompute;
+    use crate::model::id::Key;
+    use crate::model::time::Hlc;
+    use crate::port::Read;
+    use crate::protocol::job::{MoveWork, WriteJob};
+    use crate::replica::absorb;
+    use crate::replica::moves::work;
+    use crate::testing::{Disk, LWW, Rules, job, key, version};
+    use alloc::collections::BTreeMap;
+    use alloc::format;
+
+    /// Records of each keyspace.
+    fn records(disk: &Disk) -> BTreeMap<u32, usize> {
+        let mut found = BTreeMap::new();
+        disk.scan(Table::Records, &[], None, &mut |key, _| {
+            *found.entry(Key::from_engine_key(key).unwrap().keyspace.0).or_insert(0) += 1;
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        found
+    }
+
+    #[test]
+    fn only_records_of_dropped_keyspaces_go_and_all_of_them() {
+        const KEYS: u64 = 3_000;
+        let disk = Disk::default();
+        let known = |ids: &[u32]| disk.digests(|sums| sums.learn(ids.iter().map(|id| (KeyspaceId(*id), 3))));
+        let ids = [LWW.0, LWW.0 + 1, LWW.0 + 2, LWW.0 + 3, LWW.0 + 5];
+        known(&ids);
+        for id in ids {
+            let write = |n: u64| {
+                let key = Key { keyspace: KeyspaceId(id), ..key(&format!("key {n}")) };
+                let value = (!n.is_multiple_of(5)).then_some("v");
+                WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), value)) }
+            };
+            let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
+            assert!(absorb(disk.ports(&Rules::Work), &jobs).0.iter().all(|outcome| outcome.is_held()));
+        }
+        // The last one is not known yet, and was not dropped.
+        known(&[LWW.0, LWW.0 + 2]);
+        let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
+        loop {
+            let part = MoveWork::Sweep { next: KeyspaceId(LWW.0 + 5), from };
+            let MoveOutcome::Swept { records, next } = work(disk.ports(&Rules::Work), &part) else { panic!() };
+            (parts, removed) = (parts + 1, removed + records);
+            let Some(next) = next else { break };
+            from = next;
+            assert!(parts < 1_000);
+        }
+        let keys = KEYS as usize;
+        assert_eq!((removed, records(&disk)), (2 * KEYS, [0, 2, 5].map(|i| (LWW.0 + i, keys)).into()));
+        let all = [0, 1, 2, 3, 5].map(|i| (KeyspaceId(LWW.0 + i), 3));
+        let said = recompute(&disk, all.into()).unwrap();
+        disk.digests(|sums| {
+            sums.learn(all);
+            assert_eq!(sums.held(), said.held());
+        });
+        let mut notes = 0;
+        disk.scan(Table::Digests, tombstones::MARKS_SPAN.0, None, &mut |key, _| {
+            notes += usize::from(tombstones::read_note_key(key).is_some());
+            ControlFlow::Continue(())
+        })
+        .unwrap();
+        assert_eq!(notes, 3 * keys / 5, "notes of tombstones go with their records");
+    }
+}

@@ -1,0 +1,148 @@
+//! How an owner reads a page from its store.
+
+use crate::model::id::{BUCKETS, Key, Place};
+use crate::model::record::{DecodeError, Record};
+use crate::port::Table;
+use crate::protocol::message::{PageOutcome, Refused};
+use crate::protocol::page::{Page, PageAsk, Row, Span, print, record_bytes};
+use crate::replica::{Ports, refusal};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+use core::ops::ControlFlow;
+
+/// Bytes of records that are read for one page, about: a client waits for it.
+const READ_BYTES_MAX: usize = 8 << 20;
+
+/// The records of a scan share buffers of this size, which saves four allocations for each.
+const SCAN_BUFFER_BYTES: usize = 32 << 10;
+
+/// Reads a page of this owner's records. With it comes the key of a record that is damaged, if one was met.
+#[must_use]
+pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) {
+    let span = &ask.span;
+    let (first, last) = span.partition.engine_keys();
+    let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
+    let known = ask.known.iter().zip(0..).map(|(print, i)| (*print, i)).collect();
+    let buffer = BytesMut::with_capacity(if ask.scans { SCAN_BUFFER_BYTES } else { 0 });
+    let mut reading =
+        Reading { ask, known, buffer, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
+    if let Some(keys) = &ask.only {
+        for engine_key in keys.iter().filter(|engine_key| span.holds(engine_key)) {
+            let flow = match ports.store.get(Table::Records, engine_key) {
+                Ok(Some(value)) => reading.take(engine_key, &value),
+                Ok(None) => reading.add(engine_key, Record::default(), 0),
+                Err(error) => return (PageOutcome::Refused(refusal(&error)), None),
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        return reading.outcome();
+    }
+    while at < end {
+        let mut elsewhere = None;
+        let mut visit = |engine_key: &[u8], value: &[u8]| {
+            if engine_key.get(4..8).is_some_and(|keyspace| keyspace == span.keyspace.0.to_be_bytes()) {
+                reading.take(engine_key, value)
+            } else {
+                elsewhere = Some(Bytes::copy_from_slice(engine_key));
+                ControlFlow::Break(())
+            }
+        };
+        let done = if span.reverse {
+            ports.store.scan_back(Table::Records, &at, Some(&end), &mut visit)
+        } else {
+            ports.store.scan(Table::Records, &at, Some(&end), &mut visit)
+        };
+        if let Err(error) = done {
+            return (PageOutcome::Refused(refusal(&error)), None);
+        }
+        // Other keyspaces lie between, a few records in each bucket.
+        match elsewhere.and_then(|met| next_place(ports, span, &met)) {
+            Some(next) if next > at => at = next,
+            _ => break,
+        }
+    }
+    reading.outcome()
+}
+
+/// Where the keyspace goes on behind a record of another one.
+fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
+    let Place { bucket, .. } = Place::of_engine_key(met)?;
+    let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
+    let from = if is_before { bucket } else { bucket.checked_add(1)? };
+    let bucket = ports.digests.filled(span.partition, span.keyspace, from).filter(|b| u32::from(*b) < BUCKETS)?;
+    let start = [&span.partition.0.to_be_bytes()[..], &bucket.to_be_bytes(), &span.keyspace.0.to_be_bytes()];
+    Some(start.concat().into())
+}
+
+struct Reading<'a> {
+    ask: &'a PageAsk,
+    /// Records of the asker that were not met yet, and their positions.
+    known: BTreeMap<u64, u32>,
+    buffer: BytesMut,
+    page: Page,
+    /// Of the page, and of all that was read.
+    bytes: usize,
+    read: usize,
+    last: Option<Vec<u8>>,
+    failed: Option<(Refused, Option<Key>)>,
+}
+
+impl Reading<'_> {
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.split().freeze()
+    }
+
+    fn take(&mut self, engine_key: &[u8], value: &[u8]) -> ControlFlow<()> {
+        let record = match Record::decode(&self.copy(value)) {
+            Ok(record) => record,
+            Err(error) => {
+                let refused =
+                    if matches!(error, DecodeError::FutureFormat(_)) { Refused::Store } else { Refused::DamagedRecord };
+                let key = Key::from_engine_key(engine_key).filter(|_| refused == Refused::DamagedRecord);
+                self.failed = Some((refused, key));
+                return ControlFlow::Break(());
+            }
+        };
+        self.add(engine_key, record, value.len())
+    }
+
+    fn add(&mut self, engine_key: &[u8], record: Record, stored_bytes: usize) -> ControlFlow<()> {
+        if self.read >= READ_BYTES_MAX || self.page.rows.len() >= self.ask.records_max.max(1) as usize {
+            return self.stop();
+        }
+        let print = print(engine_key, &record);
+        if self.known.remove(&print).is_none() {
+            let bytes = 64 + engine_key.len() + record_bytes(&record);
+            if self.bytes + bytes > self.ask.bytes_max as usize && !self.page.rows.is_empty() {
+                return self.stop();
+            }
+            self.bytes += bytes;
+            let engine_key = self.copy(engine_key);
+            self.page.rows.push(Row { engine_key, print, record });
+        }
+        self.read += engine_key.len() + stored_bytes;
+        let last = self.last.get_or_insert_default();
+        last.clear();
+        last.extend_from_slice(engine_key);
+        ControlFlow::Continue(())
+    }
+
+    /// There is more, but not in this page.
+    fn stop(&mut self) -> ControlFlow<()> {
+        self.page.stop = self.last.as_ref().map(|last| self.ask.span.after(last));
+        ControlFlow::Break(())
+    }
+
+    fn outcome(mut self) -> (PageOutcome, Option<Key>) {
+        if let Some((refused, key)) = self.failed {
+            return (PageOutcome::Refused(refused), key);
+        }
+        self.page.missing = self.known.into_values().collect();
+        self.page.missing.sort_unstable();
+        (PageOutcome::Page(self.page), None)
+    }
+}

@@ -1,0 +1,33 @@
+//! Runs a disk job against a store. The server, the simulator and the tests all use this one function.
+
+use crate::protocol::job::{Done, Job, Outcome};
+use crate::replica::{self, Ports, hint, moves, purge, scrub, sync};
+use core::slice;
+
+impl Job {
+    /// Does the job on the calling thread, which must be that of [`Job::queue`].
+    ///
+    /// A write or a hint job is committed alone here. A caller with many of them commits them as a group, with
+    /// [`replica::absorb`] or [`hint::work`], and calls [`Job::done`] for each.
+    #[must_use]
+    pub fn run(self, ports: Ports<'_>) -> Done {
+        let mut damaged = None;
+        let outcome = match &self {
+            Self::Write(job) => Outcome::Written(replica::absorb(ports, slice::from_ref(job)).0.remove(0)),
+            Self::Read(job) => Outcome::Found(replica::find(ports, &job.key, job.want)),
+            Self::List(job) => {
+                let page;
+                (page, damaged) = replica::read_page(ports, &job.ask);
+                Outcome::Listed(page)
+            }
+            Self::Ask(job) => Outcome::Told(job.ask(ports.types, ports.resolve)),
+            Self::Hint(job) => Outcome::Hinted(hint::work(ports.store, slice::from_ref(job)).remove(0)),
+            Self::Compare(job) => Outcome::Compared(sync::found(ports, &job.work, job.bytes_max)),
+            Self::Scrub(job) => Outcome::Scrubbed(scrub::work(ports, &job.work)),
+            Self::Move(job) => Outcome::Moved(moves::work(ports, &job.work)),
+            Self::Seal(job) => Outcome::Sealed(purge::work(ports, &job.work)),
+        };
+        let done = self.done(outcome);
+        Done { damaged: done.damaged.or(damaged), ..done }
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds the records of some keyspaces among all records.
+//!
+//! A keyspace has records in each bucket of each partition, between those of other keyspaces. So this skips from one
+//! place to the next, and reads nothing in between.
+
+use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::port::{Read, StoreError, Table};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::ops::ControlFlow;
+
+/// Partition, bucket and keyspace: what an engine key begins with, as a number.
+pub(crate) fn prefix_of(engine_key: &[u8]) -> Option<u64> {
+    engine_key.first_chunk().map(|prefix| u64::from_be_bytes(*prefix))
+}
+
+/// The keyspace of a prefix.
+pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
+    KeyspaceId(prefix as u32)
+}
+
+/// Where the records of the next wanted keyspace begin, after all records with this prefix. `first` returns the first
+/// wanted keyspace from an id on.
+pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
+    let (bucket, keyspace) = (prefix >> 32, prefix as u32);
+    let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));
+    let next =
+        || (bucket < u64::from(u32::MAX)).then(|| first(0)).flatten().map(|id| (bucket + 1) << 32 | u64::from(id));
+    here.or_else(next).map(|place| Bytes::copy_from_slice(&place.to_be_bytes()))
+}
+
+/// Some records of a keyspace, as they are stored: at most `count_max`, from a partition on. It looks at `looks_max`
+/// places at most.
+///
+/// # Errors
+/// When the store can't read.
+pub fn sample(
+    store: &dyn Read,
+    keyspace: KeyspaceId,
+    from: PartitionId,
+    (count_max, looks_max): (usize, usize),
+) -> Result<Vec<(Key, Bytes)>, StoreError> {
+    let first = |from: u32| (from <= keyspace.0).then_some(keyspace.0);
+    let mut found = Vec::new();
+    let mut place = Some(Bytes::copy_from_slice(&(u64::from(from.0) << 48 | u64::from(keyspace.0)).to_be_bytes()));
+    for _ in 0..looks_max {
+        let Some(start) = place.take_if(|_| found.len() < count_max) else { break };
+        store.scan(Table::Records, &start, None, &mut |key, value| {
+            let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };
+            place = next_place(prefix, first);
+            if keyspace_of(prefix) == keyspace {
+                found.extend(Key::from_engine_key(key).map(|key| (key, Bytes::copy_from_slice(value))));
+            }
+            // One of each bucket: they are spread over all of them.
+            ControlFlow::Break(())
+        })?;
+    }
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::time::Hlc;
+    use crate::port::Durability;
+    use crate::protocol::job::WriteJob;
+    use crate::replica::absorb;
+    use crate::testing::{Disk, FIRST, LWW, Rules, job, key, version};
+    use alloc::collections::BTreeSet;
+    use alloc::format;
+
+    #[test]
+    fn a_sample_has_records_of_one_keyspace_from_many_buckets() {
+        let disk = Disk::default();
+        let write = |(keyspace, n): (KeyspaceId, u64)| {
+            let key = Key { keyspace, ..key(&format!("key {n}")) };
+            WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), Some("v"))) }
+        };
+        let many = (1..2_000).map(|n| (LWW, n)).chain((1..40).map(|n| (FIRST, n)));
+        assert!(absorb(disk.ports(&Rules::Work), &many.map(write).collect::<Vec<_>>()).0.iter().all(|o| o.is_held()));
+        let keys = |keyspace, counts| -> BTreeSet<Key> {
+            let found = sample(&disk, keyspace, PartitionId(0), counts).unwrap();
+            assert!(found.iter().all(|(key, _)| key.keyspace == keyspace));
+            found.into_iter().map(|(key, _)| key).collect()
+        };
+        assert_eq!(keys(LWW, (100, 10_000)).len(), 100);
+        assert!(keys(FIRST, (100, 10_000)).len() > 30, "some share a bucket");
+        assert!(keys(FIRST, (100, 5)).len() <= 5);
+        assert_eq!(keys(KeyspaceId(99), (100, 10_000)).len(), 0);
+    }
+}
