@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use anyhow::{Context as _, anyhow};
-use mks::adapters;
+use mks::boot::adapters;
 use mks_bench::{BenchArgs, Shell};
 use mks_client::Client;
 use mks_logic::port::Store;

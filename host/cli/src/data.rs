@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
-use mks::fault::{Fault, Reason};
+use mks::format::fault::{Fault, Reason};
 use mks_client::{Client, Durability, durability, duration};
 use mks_proto::context_text;
 use mks_proto::v1::{

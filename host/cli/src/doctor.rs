@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::{units, warning};
-use mks::warning::severity_word;
+use mks::format::warning::severity_word;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{DiagnoseRequest, DiagnoseResponse, Finding, NodeReport, Severity};

@@ -11,7 +11,7 @@ use crate::{export_csv, state_file, units};
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use mks::items::{Detail, json};
+use mks::format::items::{Detail, json};
 use mks_client::{Client, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::{Item, ScanRequest};

@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use anyhow::Context as _;
 use clap::Args;
-use mks::config::ClusterKey;
+use mks::boot::config::ClusterKey;
 use serde_json::json;
 use std::path::PathBuf;
 

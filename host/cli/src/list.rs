@@ -8,7 +8,7 @@ use crate::turn::in_turn;
 use crate::units;
 use bytes::Bytes;
 use clap::Args;
-use mks::items::{Detail, json, token_text};
+use mks::format::items::{Detail, json, token_text};
 use mks_client::Client;
 use mks_proto::v1::{Item, Key, RangeRequest, ScanRequest, Show, Version};
 use serde_json::json;

@@ -5,10 +5,8 @@ use crate::output::Output;
 use crate::plugin;
 use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
-use mks::adapters;
-use mks::boot::{self, Expelled, Reload};
-use mks::config::{Config, EXAMPLE, Flag, Sources};
-use mks::log;
+use mks::boot::config::{Config, EXAMPLE, Flag, Sources};
+use mks::boot::{self, Expelled, Reload, adapters, log};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -189,7 +187,7 @@ fn runtime(workers: usize) -> std::io::Result<tokio::runtime::Runtime> {
 mod tests {
     use super::*;
     use clap::Parser;
-    use mks::config::LogFormat;
+    use mks::boot::config::LogFormat;
 
     #[derive(Parser)]
     struct Line {

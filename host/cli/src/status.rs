@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::node::{role, standing};
 use crate::output::{Output, table};
 use crate::{scrub, storage, units, warning};
-use mks::warning::Code;
+use mks::format::warning::Code;
 use mks_client::Client;
 use mks_proto::v1::{MemberStatus, SealStatus, Severity, Standing, StatusResponse};
 use serde_json::{Value, json};

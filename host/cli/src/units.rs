@@ -7,7 +7,7 @@ pub(super) use mks_proto::moment;
 use std::time::Duration;
 
 /// The largest value size that a node can be configured to accept, in bytes.
-pub(super) const VALUE_BYTES_MAX: u64 = mks::peer::VALUE_BYTES_MAX as u64;
+pub(super) const VALUE_BYTES_MAX: u64 = mks::runtime::peer::VALUE_BYTES_MAX as u64;
 
 /// Parses a duration, or `never`, which is returned as zero.
 ///
@@ -54,7 +54,7 @@ pub(super) fn keys(count: u64) -> String {
 /// # Errors
 /// Fails if the text is not a size, or exceeds [`VALUE_BYTES_MAX`].
 pub(super) fn size(text: &str) -> Result<usize, String> {
-    match mks::size::parse(text)? {
+    match mks::format::size::parse(text)? {
         bytes @ ..=VALUE_BYTES_MAX => Ok(bytes as usize),
         _ => Err(format!("{text} is too large: a value has at most {} MiB", VALUE_BYTES_MAX >> 20)),
     }

@@ -6,7 +6,7 @@ use crate::state_file;
 use crate::terminal::readable;
 use crate::turn::in_turn;
 use clap::Args;
-use mks::items::{Detail, watch_json};
+use mks::format::items::{Detail, watch_json};
 use mks_client::{Client, Siblings};
 use mks_proto::v1::{Change, Key, Scope, Show, WatchRequest, WatchResponse};
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! openraft's own suite for storage, over every engine.
 
-use mks::epoch_log::storage::{LogStore, Machine, TypeConfig};
+use mks::cluster::epoch_log::storage::{LogStore, Machine, TypeConfig};
 use mks_logic::port::{Store, StoreError};
 use mks_store::{BUILT, Engine, Options};
 use openraft::testing::{StoreBuilder, Suite};

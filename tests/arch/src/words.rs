@@ -31,7 +31,7 @@ const NAMES: [Banned; 10] = [
     Banned {
         below: "host/node/src/",
         name: "SystemTime::now",
-        except: &["host/node/src/clock.rs"],
+        except: &["host/node/src/os/clock.rs"],
         instead: "ask `clock`: it is the node's only source of time",
     },
     Banned {
@@ -43,7 +43,7 @@ const NAMES: [Banned; 10] = [
     Banned {
         below: "host/node/src/",
         name: "openraft::",
-        except: &["host/node/src/epoch_log/"],
+        except: &["host/node/src/cluster/epoch_log/"],
         instead: "use the trait `EpochLog`",
     },
 ];
@@ -114,8 +114,8 @@ fn a_banned_name_is_seen_in_code_and_not_in_comments_or_tests() {
     let code = "// a.unwrap()\nfn f() { a.unwrap(); }\n#[cfg(test)]\nmod tests {\n    fn g() { b.unwrap(); }\n}\n";
     assert_eq!(breaches("host/store/src/x.rs", &product_code(code)).len(), 1);
     assert_eq!(breaches("tests/cluster/src/x.rs", &product_code(code)).len(), 0);
-    assert_eq!(breaches("host/node/src/clock.rs", "SystemTime::now()").len(), 0);
-    assert_eq!(breaches("host/node/src/pump.rs", "SystemTime::now()").len(), 1);
+    assert_eq!(breaches("host/node/src/os/clock.rs", "SystemTime::now()").len(), 0);
+    assert_eq!(breaches("host/node/src/runtime/event_loop.rs", "SystemTime::now()").len(), 1);
 }
 
 #[test]

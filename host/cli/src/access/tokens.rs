@@ -5,7 +5,7 @@ use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::units;
 use clap::Subcommand;
-use mks::clock::wall_ms;
+use mks::os::clock::wall_ms;
 use mks::security::bearer::token_id;
 use mks_client::Client;
 use mks_proto::v1::{TokenInfo, TokenSettings};

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use anyhow::Context as _;
 use clap::Args;
-use mks::config::ClusterKey;
+use mks::boot::config::ClusterKey;
 use mks_logic::cluster::access::ADMIN;
 use mks_proto::address::{self, CLIENT_PORT, Host};
 use mks_tls::{Name, Validity};

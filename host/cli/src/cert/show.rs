@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::units::moment;
 use anyhow::ensure;
-use mks::clock::wall_ms;
+use mks::os::clock::wall_ms;
 use mks_tls::{Certificate, read_certificates};
 use serde_json::json;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 use crate::failure::Failure;
 use anyhow::Context as _;
 use clap::Args;
-use mks::config::read_key;
+use mks::boot::config::read_key;
 use mks_sandbox::AdapterConfig;
 use std::path::Path;
 

@@ -5,8 +5,8 @@
 //! encoding must therefore start with the bytes of the older one.
 
 use super::wire::{bytes, lines, recorded};
-use mks::epoch_log::storage::{LogStore, Machine, TypeConfig};
-use mks::epoch_log::{Kind, wire};
+use mks::cluster::epoch_log::storage::{LogStore, Machine, TypeConfig};
+use mks::cluster::epoch_log::{Kind, wire};
 use mks_logic::cluster::Entry;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, Table};

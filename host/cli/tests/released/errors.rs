@@ -1,7 +1,7 @@
 //! Lists each error reason with its gRPC code and the exit code of `mks`.
 
 use super::Lines;
-use mks::fault::{Fault, Reason};
+use mks::format::fault::{Fault, Reason};
 use mks_cli::Failure;
 use mks_client::Error;
 

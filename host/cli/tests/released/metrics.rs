@@ -2,7 +2,7 @@
 //! covered by the recorded responses of a whole cluster.
 
 use super::Lines;
-use mks::metrics::Metrics;
+use mks::observe::metrics::Metrics;
 
 pub(super) fn lines() -> Lines {
     let page = Metrics::new().encode();

@@ -5,9 +5,9 @@
 //! Its Raft calls and log entries are replayed in [`super::epoch_log`].
 
 use super::releases;
-use mks::gossip::seal::Opener;
-use mks::keys::ClusterKeys;
-use mks::peer::convert::{from_wire, to_wire};
+use mks::cluster::gossip::seal::Opener;
+use mks::format::keys::ClusterKeys;
+use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::PeerMessage;
 use prost::Message as _;

@@ -1,8 +1,8 @@
 //! Applies the memory budget at the start, and keeps the cache of outlines within it.
 
-use crate::disk::SharedOutlines;
-use crate::memory::Budget;
-use crate::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
+use crate::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
+use crate::os::memory::Budget;
+use crate::runtime::disk::SharedOutlines;
 use anyhow::Context as _;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,6 +4,9 @@
 //! port, the epoch log; and once the cluster is known, gossip, the disk threads and the pump. Down: the ports for
 //! clients first; then the pump, so that what was answered is written; then the epoch log.
 
+pub mod config;
+pub mod adapters;
+pub mod log;
 mod memory;
 mod storage;
 mod front;
@@ -12,23 +15,22 @@ mod reload;
 mod supervisor;
 mod signals;
 
-use crate::clock::NodeClock;
-use crate::config::{Config, JoinPolicy};
-use crate::disk::{Disk, DiskParts, SharedDigests};
-use crate::epoch_log::storage::PatientStore;
-use crate::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
-use crate::event::Event;
-use crate::gossip;
-use crate::handle::Handle;
-use crate::keys::ClusterKeys;
-use crate::lifecycle::{Lifecycle, Opened};
-use crate::metrics::Metrics;
+use crate::boot::config::{Config, JoinPolicy};
+use crate::cluster::epoch_log::storage::PatientStore;
+use crate::cluster::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
+use crate::cluster::{gossip, plugins};
+use crate::format::keys::ClusterKeys;
 use crate::net::{self, Stopping};
-use crate::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
-use crate::plugins;
-use crate::pump::{self, Ended, PumpParts};
+use crate::observe::metrics::Metrics;
+use crate::observe::trace::Tracer;
+use crate::os::clock::NodeClock;
+use crate::os::lifecycle::{Lifecycle, Opened};
+use crate::runtime::disk::{Disk, DiskParts, SharedDigests};
+use crate::runtime::event::Event;
+use crate::runtime::event_loop::{self, Ended, PumpParts};
+use crate::runtime::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
 use crate::security::Security;
-use crate::trace::Tracer;
+use crate::service::handle::Handle;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use front::{Asked, Basics, Front};
@@ -236,7 +238,7 @@ impl Booted {
                         pause,
                     ));
                     let parts = self.pump_parts(&handle, state, digests, gossip, (events, event_queue), asked)?;
-                    let pump = tokio::spawn(pump::run(parts, pump_stopped));
+                    let pump = tokio::spawn(event_loop::run(parts, pump_stopped));
                     handle.lifecycle.run();
                     let _ = pump_runs.send(true);
                     self.until_stopped(pump, front, pump_stop).await

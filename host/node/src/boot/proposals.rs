@@ -1,9 +1,9 @@
 //! Passes the entries that the logic proposes to the epoch log, one after the other. The logic repeats what fails.
 
-use crate::clock::wall_ms;
-use crate::config::Config;
-use crate::epoch_log::{EpochLog as _, RaftLog};
-use crate::lifecycle::Lifecycle;
+use crate::boot::config::Config;
+use crate::cluster::epoch_log::{EpochLog as _, RaftLog};
+use crate::os::clock::wall_ms;
+use crate::os::lifecycle::Lifecycle;
 use mks_logic::cluster::{Entry, Standing};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

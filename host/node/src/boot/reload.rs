@@ -1,7 +1,7 @@
 //! What SIGHUP applies.
 
-use crate::config::{Config, Sources};
-use crate::log::SetLevel;
+use crate::boot::config::{Config, Sources};
+use crate::boot::log::SetLevel;
 
 /// How a running node reads its configuration again.
 #[derive(Clone)]
@@ -9,7 +9,7 @@ use crate::log::SetLevel;
 pub struct Reload {
     /// Where the configuration came from.
     pub sources: Sources,
-    /// See [`crate::log::Log::set_level`].
+    /// See [`crate::boot::log::Log::set_level`].
     pub set_level: SetLevel,
 }
 

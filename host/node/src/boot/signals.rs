@@ -2,8 +2,8 @@
 
 use super::reload::Reload;
 use super::supervisor::{News, Supervisor};
-use crate::config::Config;
-use crate::lifecycle::Lifecycle;
+use crate::boot::config::Config;
+use crate::os::lifecycle::Lifecycle;
 use crate::security::Security;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,12 @@
 //! The sandbox, and the store behind the adapter that the config names.
 
 use super::OPENING_SAID;
-use crate::adapters::{self, Chosen};
-use crate::config::Config;
-use crate::lifecycle::{Lifecycle, Opened};
-use crate::metrics::{Metrics, Sample, SampleKind};
-use crate::plugins::Plugins;
-use crate::priority;
+use crate::boot::adapters::{self, Chosen};
+use crate::boot::config::Config;
+use crate::cluster::plugins::Plugins;
+use crate::observe::metrics::{Metrics, Sample, SampleKind};
+use crate::os::lifecycle::{Lifecycle, Opened};
+use crate::os::priority;
 use anyhow::Context as _;
 use mks_logic::model::id::NodeId;
 use mks_sandbox::{Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};

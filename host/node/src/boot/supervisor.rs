@@ -1,7 +1,7 @@
 //! Tells systemd how the node is (`Type=notify`). Without `NOTIFY_SOCKET` it does nothing.
 
-use crate::handle::Handle;
-use crate::status;
+use crate::service::handle::Handle;
+use crate::service::status;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

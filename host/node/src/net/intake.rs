@@ -1,7 +1,7 @@
 //! Bytes of requests that have not arrived whole. Each request has a bound of its own; this is the one for all that are
 //! on their way in from clients, or thousands of connections could fill the memory with what nobody has looked at yet.
 
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use std::error::Error;

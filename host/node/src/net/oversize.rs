@@ -3,7 +3,7 @@
 //! A message says in its head how long it is. What belongs to one that is too long is dropped as it arrives. Of a
 //! session's, the ids of its operations are read on the way, so that the client hears which ones were refused.
 
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use mks_proto::ITEMS_MAX;

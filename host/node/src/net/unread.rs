@@ -5,7 +5,7 @@
 //! - While a pool is more than half full, connections that have stalled are closed.
 
 use super::intake::{Intake, SMALL_BYTES};
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::{Answer, Reply};
 use std::collections::BTreeMap;

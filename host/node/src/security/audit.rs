@@ -7,7 +7,7 @@ mod file;
 use super::recent::Recent;
 use super::settings::Settings;
 use super::{Security, lock};
-use crate::clock::wall_ms;
+use crate::os::clock::wall_ms;
 use file::Rotating;
 use mks_logic::model::id::NodeId;
 use serde::Serialize;

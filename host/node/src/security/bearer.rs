@@ -8,7 +8,7 @@
 //! Tags and hashes are compared as `blake3::Hash`, which takes constant time.
 
 use super::random;
-use crate::keys::ClusterKeys;
+use crate::format::keys::ClusterKeys;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use blake3::Hash;

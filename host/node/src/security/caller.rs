@@ -6,7 +6,7 @@ use super::bearer::Proof;
 use super::connection::Connection;
 use super::denial::Denial;
 use super::methods::Method;
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
 use mks_logic::cluster::State;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -3,8 +3,8 @@
 use super::audit::{Event, Line};
 use super::caller::Caller;
 use super::lock;
-use crate::clock::wall_ms;
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
+use crate::os::clock::wall_ms;
 use mks_logic::cluster::Entry;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Why a caller is not authenticated.
 
-use crate::clock::wall_ms;
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
+use crate::os::clock::wall_ms;
 use mks_proto::moment;
 
 /// It becomes a [`Fault`] only where rights are enforced.

@@ -26,7 +26,7 @@ pub use methods::{METHODS, Method, ROUTES};
 pub(crate) use permit::Action;
 pub use permit::Permit;
 
-use crate::keys::ClusterKeys;
+use crate::format::keys::ClusterKeys;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use audit::{Audit, Source};
 use bearer::Signer;

@@ -3,7 +3,7 @@
 use super::denial::Denial;
 use super::recent::Recent;
 use super::{Security, lock, random};
-use crate::fault::Fault;
+use crate::format::fault::Fault;
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
 use std::net::IpAddr;

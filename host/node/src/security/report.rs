@@ -2,10 +2,10 @@
 
 use super::settings::setting_of;
 use super::{Security, lock};
-use crate::clock::wall_ms;
-use crate::metrics::SampleKind::{Counter, Gauge};
-use crate::metrics::{Sample, plain};
-use crate::warning::{Code, SHOW_LOG, Warning};
+use crate::format::warning::{Code, SHOW_LOG, Warning};
+use crate::observe::metrics::SampleKind::{Counter, Gauge};
+use crate::observe::metrics::{Sample, plain};
+use crate::os::clock::wall_ms;
 use mks_logic::cluster::access::Mode;
 use mks_proto::moment;
 use mks_proto::v1::TrialRefusal;

@@ -99,7 +99,7 @@ pub struct Audit {
     /// Keyspaces whose reads and writes are logged: names, or prefixes followed by `*`.
     pub data: Vec<String>,
     /// The file is rotated at this size.
-    #[serde(deserialize_with = "crate::size::setting")]
+    #[serde(deserialize_with = "crate::format::size::setting")]
     pub file_bytes_max: u64,
     /// Files that are kept, the current one included.
     pub files_max: u32,

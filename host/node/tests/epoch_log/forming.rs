@@ -1,7 +1,7 @@
 use super::net::{Cluster, address, memory, wait};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks::epoch_log::{EpochLog, Kind, Options, RaftLog, ServeError, StartError, Wire, WireError};
+use mks::cluster::epoch_log::{EpochLog, Kind, Options, RaftLog, ServeError, StartError, Wire, WireError};
 use mks_logic::cluster::{Addresses, Standing};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
 //! The cluster's level, while its members run different releases.
 
 use super::net::{Cluster, wait};
-use mks::epoch_log::{EpochLog, StartError};
+use mks::cluster::epoch_log::{EpochLog, StartError};
 use mks_logic::cluster::LEVEL;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,5 @@
 use super::net::{Cluster, create, insist, wait};
-use mks::epoch_log::{EpochLog, Fence, ProposeError};
+use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError};
 use mks_logic::cluster::{Applied, Entry, Refusal, Standing, Wish};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use std::sync::atomic::Ordering;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks::epoch_log::{EpochLog, Kind, Options, ProposeError, RaftLog, StartError, Timing, Wire, WireError};
+use mks::cluster::epoch_log::{EpochLog, Kind, Options, ProposeError, RaftLog, StartError, Timing, Wire, WireError};
 use mks_logic::cluster::{Addresses, Entry, Keyspace, LEVEL, State};
 use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::port::{Durability, ResolverHash, Role, Store};

@@ -1,7 +1,7 @@
 //! How soon an entry is everywhere, and what a leader pays for those who only follow.
 
 use super::net::{Cluster, address, create, wait};
-use mks::epoch_log::{EpochLog, Options, Timing};
+use mks::cluster::epoch_log::{EpochLog, Options, Timing};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 use super::net::{Cluster, memory, wait};
 use bytes::Bytes;
-use mks::epoch_log::{Kind, ServeError, StartError};
+use mks::cluster::epoch_log::{Kind, ServeError, StartError};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::time::Duration;
 

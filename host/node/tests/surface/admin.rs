@@ -1,7 +1,7 @@
 //! Admin, health and reflection.
 
 use super::fake::{FakeNode, PARTITION_BITS, key};
-use mks::epoch_log::EpochLog;
+use mks::cluster::epoch_log::EpochLog;
 use mks_logic::cluster::{Addresses, Entry, Member, Openings, Standing};
 use mks_logic::model::id::{Incarnation, NodeId, PartitionId};
 use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};

@@ -3,7 +3,7 @@
 use super::fake::{CARTS, FakeNode, context};
 use super::http::{ask, ask_with};
 use bytes::Bytes;
-use mks::metrics::Surface;
+use mks::observe::metrics::Surface;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::KeyspaceId;
 use mks_proto::context_text;

@@ -5,18 +5,18 @@ use anyhow::Result;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks::call::{Call, OperatorCall, RepairCall, ScrubCall};
-use mks::epoch_log::{EpochLog, LogStatus, ProposeError};
-use mks::handle::{Handle, Site};
-use mks::lifecycle::Opened;
-use mks::metrics::Metrics;
+use mks::cluster::epoch_log::{EpochLog, LogStatus, ProposeError};
+use mks::cluster::plugins::Plugins;
+use mks::format::token::Tokens;
 use mks::net::Intake;
-use mks::pace::Scans;
-use mks::plugins::Plugins;
+use mks::observe::metrics::Metrics;
+use mks::os::lifecycle::Opened;
 use mks::security::Security;
 use mks::security::settings::Settings;
-use mks::token::Tokens;
-use mks::view::{PeerView, PumpView, ScrubView};
+use mks::service::call::{Call, OperatorCall, RepairCall, ScrubCall};
+use mks::service::handle::{Handle, Site};
+use mks::service::pace::Scans;
+use mks::service::view::{PeerView, PumpView, ScrubView};
 use mks_logic::cluster::ring::{Candidate, Ring};
 use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, LEVEL, Member, Standing, State};
 use mks_logic::model::context::Context;
@@ -191,8 +191,8 @@ impl FakeNode {
         let (grpc, http) = (listener().await, listener().await);
         let addresses = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
         let servers = vec![
-            tokio::spawn(mks::grpc::serve(grpc, handle.clone(), stopped(stop.subscribe()))),
-            tokio::spawn(mks::http::serve(http, handle.clone(), stopped(stop.subscribe()))),
+            tokio::spawn(mks::api::grpc::serve(grpc, handle.clone(), stopped(stop.subscribe()))),
+            tokio::spawn(mks::api::http::serve(http, handle.clone(), stopped(stop.subscribe()))),
         ];
         Self { grpc: addresses.0, http: addresses.1, handle, log, pump, stop, servers }
     }

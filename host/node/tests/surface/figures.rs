@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use mks::handle::Reports;
-use mks::warning::Code;
+use mks::format::warning::Code;
+use mks::service::handle::Reports;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{
     self, Batch, DiskSpace, Durability, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table, Visit,

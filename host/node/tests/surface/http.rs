@@ -1,9 +1,9 @@
 //! The HTTP surface.
 
 use super::fake::{FakeNode, HELD, until};
-use mks::metrics::Surface;
 use mks::net::Intake;
-use mks::view::PumpView;
+use mks::observe::metrics::Surface;
+use mks::service::view::PumpView;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use super::fake::{FakeNode, SINGLE, key};
 use bytes::Bytes;
-use mks::metrics::Surface;
 use mks::net::Intake;
+use mks::observe::metrics::Surface;
 use mks_proto::detail_of;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, Key, PutRequest, ReadOptions, WriteOptions, batch_result,

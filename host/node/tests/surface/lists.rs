@@ -126,7 +126,7 @@ async fn a_scan_goes_on_from_its_token_and_segments_share_the_keys() {
 #[tokio::test]
 async fn a_node_serves_as_many_scans_as_it_may() {
     let limits = Limits { scans_max: 1, ..Limits::default() };
-    let node = FakeNode::start_with(|handle| handle.scans = mks::pace::Scans::new(&limits)).await;
+    let node = FakeNode::start_with(|handle| handle.scans = mks::service::pace::Scans::new(&limits)).await;
     let place = node.handle.scans.enter().unwrap();
     let mut kv = node.kv().await;
     assert_eq!(reason(kv.scan(ScanRequest::default()).await.unwrap_err()).0, "BUSY");

@@ -109,7 +109,7 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         guarded.user("operator", "operate").await,
         guarded.user("admin", "").await,
     ];
-    let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::http::routes());
+    let (node, methods, routes) = (&guarded.node, grpc_paths(), mks::api::http::routes());
     let routes = routes.iter().map(|(route, _)| *route);
     let methods = methods.iter().map(String::as_str);
     let paths = |table: &[Method]| table.iter().map(|method| method.path).collect::<BTreeSet<_>>();

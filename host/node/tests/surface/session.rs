@@ -3,9 +3,9 @@
 use super::access::with_token;
 use super::fake::{FakeNode, HELD, key, until};
 use bytes::Bytes;
-use mks::grpc::SESSION_WINDOW;
-use mks::metrics::Surface;
+use mks::api::grpc::SESSION_WINDOW;
 use mks::net::Intake;
+use mks::observe::metrics::Surface;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, PutRequest, SessionOperation, SessionRequest, SessionResponse,
     SessionResult, session_operation::Operation, session_result,

@@ -4,10 +4,10 @@ use super::access::Guarded;
 use super::fake::{FakeNode, SINGLE, open_store, own_plugins, security};
 use super::figures::RESERVE_BYTES;
 use super::http::{ask, ask_with};
-use mks::handle::Site;
+use mks::format::warning::Code;
 use mks::security::settings::{Audit, Demand, Policy, Settings, Tls};
-use mks::view::PumpView;
-use mks::warning::Code;
+use mks::service::handle::Site;
+use mks::service::view::PumpView;
 use mks_logic::cluster::{Entry, Member, Plugin, Quarantine, Standing};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
@@ -166,7 +166,8 @@ async fn of_security(seen: &mut Seen) {
     node.log.edit(|state| _ = state.access.revoked.insert(key.0));
     tokio::spawn(Arc::clone(&node.handle.security).watch_files());
     ask(&node, "GET", "/get?key=k").await;
-    let is_there = |code: Code| mks::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
+    let is_there =
+        |code: Code| mks::service::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
     super::fake::until("the threads have seen it", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
         .await;
     seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide])

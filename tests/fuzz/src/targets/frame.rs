@@ -2,7 +2,7 @@
 
 use super::{past, request_of, version};
 use bytes::Bytes;
-use mks::peer::convert::{from_wire, to_wire};
+use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::cluster::TableDigest;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::index::receipt::ReceiptId;

@@ -3,9 +3,9 @@
 
 use super::frame::{encoded, key, messages};
 use super::{parts, request_of, story};
-use mks::peer::clocks;
-use mks::peer::convert::from_wire;
-use mks::peer::forward::{decode_request, encode_request};
+use mks::runtime::peer::clocks;
+use mks::runtime::peer::convert::from_wire;
+use mks::runtime::peer::forward::{decode_request, encode_request};
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::cluster::{State, TableDigest};
 use mks_logic::index::dots::Mints;

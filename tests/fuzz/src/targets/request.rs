@@ -3,9 +3,9 @@
 
 use super::{past, request_of, version};
 use bytes::Bytes;
-use mks::grpc::convert::Checker;
-use mks::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
-use mks::token::Tokens;
+use mks::format::token::Tokens;
+use mks::runtime::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
+use mks::service::convert::Checker;
 use mks_logic::cluster::State;
 use mks_logic::model::id::Key;
 use mks_logic::model::limits::Limits;

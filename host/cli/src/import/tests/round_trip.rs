@@ -5,7 +5,7 @@ use crate::import::objects::Objects;
 use crate::import::{Entry, Options, Source, text};
 use crate::json_lines::LINE_BYTES_MAX;
 use crate::units::VALUE_BYTES_MAX;
-use mks::items::{Detail, json};
+use mks::format::items::{Detail, json};
 use mks_proto::v1::{GetResponse, Item, Version};
 use proptest::collection::vec;
 use proptest::prelude::*;

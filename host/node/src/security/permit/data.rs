@@ -1,7 +1,7 @@
 //! What follows the check of a data request: its rate limit, its lines in the audit log, and the checks of its stream.
 
 use super::{Action, Permit};
-use crate::fault::{Fault, Reason};
+use crate::format::fault::{Fault, Reason};
 use crate::security::audit::{Event, Line};
 use crate::security::caller::Caller;
 use crate::security::rates::{Cost, Exceeded};

@@ -1,0 +1,381 @@
+//! `mks.v1.Admin`: the gRPC service that shows and changes the node and its cluster.
+
+mod rights;
+mod keyspaces;
+mod members;
+mod moves;
+mod drop;
+mod copies;
+mod shadows;
+mod plugins;
+mod scrub;
+mod store;
+mod status;
+
+use crate::format::fault::{Fault, Reason};
+use crate::observe::metrics::Surface;
+use crate::security::{Action, Caller};
+use crate::service::convert::Checker;
+use crate::service::handle::Handle;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use keyspaces::keyspace_response;
+use keyspaces::named;
+use keyspaces::new_keyspace;
+use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
+use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, State, Tables};
+use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
+use mks_logic::node::SyncFigures;
+use mks_logic::protocol::job::HintCount;
+use mks_proto::v1::admin_server::Admin;
+use mks_proto::v1::alter_plugin_request::Change;
+use mks_proto::v1::{
+    self, AlterKeyspaceRequest, AlterPluginRequest, AlterPluginResponse, ChangeMembersRequest, ChangePlan,
+    CreateKeyspaceRequest, DropKeyspaceRequest, EpochsRequest, EpochsResponse, InstallPluginProgress,
+    InstallPluginRequest, KeyspaceResponse, ListKeyspacesRequest, ListKeyspacesResponse, ListPluginsRequest,
+    ListPluginsResponse, MemberStatus, MembersRequest, MembersResponse, MovesRequest, MovesResponse, PlanChangeRequest,
+    RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
+    ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
+};
+use rights::administers;
+use rights::hide_samples;
+use rights::name_of;
+use rights::signed;
+use rights::visible_status;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status, Streaming};
+
+/// How often a repair says how far it is: the pump says it as often.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
+
+/// The service on one node.
+#[derive(Clone, Debug)]
+pub(crate) struct AdminService {
+    handle: Handle,
+}
+
+impl AdminService {
+    pub(crate) const fn new(handle: Handle) -> Self {
+        Self { handle }
+    }
+
+    fn state(&self) -> Arc<State> {
+        self.handle.state.load_full()
+    }
+
+    /// Counts faults of the input on their way to the client.
+    fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
+        if let Err(fault) = &result
+            && fault.reason.blames_input()
+        {
+            self.handle.metrics.malformed(Surface::Grpc);
+        }
+        Ok(Response::new(result?))
+    }
+
+    async fn propose(&self, entry: Entry) -> Result<Applied, Fault> {
+        self.handle.epoch_log.propose(entry).await.map_err(Fault::from)
+    }
+
+    async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
+        let (sign, request) = signed(request);
+        let keyspace = new_keyspace(&self.handle, named(request.keyspace)?)?;
+        let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
+        match self.propose_with_free_name(&keyspace.name, entry).await? {
+            Applied::Keyspace(id) => {
+                self.handle.plugins.prepare(&keyspace).await;
+                Ok(self.keyspace_response(id, &keyspace, keyspace.copies()))
+            }
+            Applied::Done | Applied::Opened(_) => Err(Fault::wrong_answer()),
+        }
+    }
+
+    fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
+        let epoch = self.handle.epoch_log.watch().borrow().epoch.0;
+        keyspace_response(id, (keyspace, wanted), epoch)
+    }
+
+    fn members(&self) -> Vec<MemberStatus> {
+        let (state, view, log) = (self.state(), self.handle.view.load(), self.handle.epoch_log.status());
+        let member = |(node, member): (&NodeId, &mks_logic::cluster::Member)| {
+            let ours = *node == self.handle.node;
+            let peer = view.peers.iter().find(|peer| peer.node == *node);
+            let owed = peer.map_or_else(HintCount::default, |peer| peer.owed);
+            MemberStatus {
+                node: node.0,
+                incarnation: member.incarnation.0,
+                client_address: member.addresses.client.clone(),
+                peer_address: member.addresses.peer.clone(),
+                http_address: member.addresses.http.clone(),
+                zone: member.zone.clone(),
+                weight: member.weight,
+                alive: ours || peer.is_some_and(|peer| peer.alive),
+                linked: ours || peer.is_some_and(|peer| peer.linked),
+                clock_offset_ms: peer.map_or(0, |peer| peer.clock_offset_ms),
+                leader: log.leader == Some(*node),
+                voter: log.voters.contains(node),
+                partitions: state.ring.as_ref().map_or(0, |ring| owned(ring, *node)),
+                hints: owed.count,
+                hint_bytes: owed.bytes,
+                hints_since_ms: owed.oldest.ms(),
+                hints_counted: owed.counted,
+                needs_sync: peer.map_or(0, |peer| peer.needs_sync),
+                standing: members::standing(member.standing).into(),
+                partitions_next: state.change.as_ref().map(|change| owned(&change.next, *node)),
+            }
+        };
+        state.members.iter().map(member).collect()
+    }
+
+    /// The partition that a request names.
+    fn partition(&self, partition: Option<u32>) -> Result<Option<PartitionId>, Fault> {
+        let partitions = ring(&self.state())?.partitions();
+        let Some(partition) = partition else { return Ok(None) };
+        let known = u16::try_from(partition).ok().filter(|partition| usize::from(*partition) < partitions);
+        let none =
+            || Fault::invalid(format!("there is no partition {partition}; the partitions are 0 to {}", partitions - 1));
+        known.map(PartitionId).map(Some).ok_or_else(none)
+    }
+
+    /// Starts it: the figures of before.
+    async fn start_repair(&self, request: RepairRequest) -> Result<SyncFigures, Fault> {
+        let partition = self.partition(request.partition)?;
+        self.handle.repair(partition).await.ok_or_else(too_many)
+    }
+
+    fn ring(&self, caller: &Caller, request: RingRequest) -> Result<RingResponse, Fault> {
+        let state = self.state();
+        let ring = ring(&state)?;
+        let (ranges, partition) = match request.key {
+            None => (ranges(&state, ring), None),
+            Some(key) => {
+                let latest = caller.state();
+                let name = if key.keyspace.is_empty() { DEFAULT_KEYSPACE } else { &key.keyspace };
+                let permit = Some(caller.permit(&latest)).filter(|permit| !permit.shows_keyspace(name));
+                let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, permit.as_ref());
+                let (key, _) = checker.key(Action::LOCATE, Some(key))?;
+                let partition = key.place(state.partition_bits).partition;
+                let number = u32::from(partition.0);
+                (vec![range(partition, state.tables(partition, key.keyspace))], Some(number))
+            }
+        };
+        let change = state.change.as_ref().map(|change| change.id);
+        let (epoch, partitions, due) = (state.epoch.0, ring.partitions() as u32, state.is_unsettled());
+        Ok(RingResponse { epoch, partitions, ranges, partition, change, due })
+    }
+}
+
+fn too_many() -> Fault {
+    Fault::new(
+        Reason::Busy,
+        "this node has too many administrative requests in progress, or is stopping. Nothing was started; try again",
+    )
+}
+
+/// What happened since, again and again until nothing is left.
+fn progress(handle: Handle, before: SyncFigures) -> BoxStream<'static, Result<RepairProgress, Status>> {
+    let next = |going_on: Option<(Handle, SyncFigures)>| async move {
+        let (handle, before) = going_on?;
+        tokio::time::sleep(PROGRESS_PERIOD).await;
+        let now = handle.view.load().sync;
+        let progress = RepairProgress {
+            left: now.demanded,
+            clean: now.clean - before.clean,
+            mended: now.mended - before.mended,
+            failed: now.given_up - before.given_up,
+            plugin_drift: now.plugin_drift - before.plugin_drift,
+            bytes: now.bytes - before.bytes,
+            records_sent: now.records_sent - before.records_sent,
+            records_received: now.records_received - before.records_received,
+        };
+        Some((Ok(progress), (now.demanded > 0).then_some((handle, before))))
+    };
+    stream::unfold(Some((handle, before)), next).boxed()
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    type RepairStream = BoxStream<'static, Result<RepairProgress, Status>>;
+    type ScrubStream = BoxStream<'static, Result<ScrubProgress, Status>>;
+    type InstallPluginStream = BoxStream<'static, Result<InstallPluginProgress, Status>>;
+
+    async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Self::RepairStream>, Status> {
+        let before = self.answer(self.start_repair(request.into_inner()).await)?.into_inner();
+        Ok(Response::new(progress(self.handle.clone(), before)))
+    }
+
+    async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<Self::ScrubStream>, Status> {
+        let started = match self.partition(request.into_inner().partition) {
+            Ok(partition) => self.handle.scrub(partition).await.ok_or_else(too_many),
+            Err(fault) => Err(fault),
+        };
+        let before = self.answer(started)?.into_inner();
+        Ok(Response::new(scrub::progress(self.handle.clone(), before)))
+    }
+
+    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        Ok(Response::new(visible_status(&*Caller::of(&request)?, self.status())))
+    }
+
+    async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> Result<Response<v1::DiagnoseResponse>, Status> {
+        Ok(Response::new(crate::service::status::diagnose(&self.handle).await))
+    }
+
+    async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {
+        let removed = self.state().removed.keys().map(|node| node.0).collect();
+        Ok(Response::new(MembersResponse { members: self.members(), removed }))
+    }
+
+    async fn ring(&self, request: Request<RingRequest>) -> Result<Response<RingResponse>, Status> {
+        self.answer(self.ring(&*Caller::of(&request)?, request.into_inner()))
+    }
+
+    async fn plan_change(&self, request: Request<PlanChangeRequest>) -> Result<Response<ChangePlan>, Status> {
+        self.answer(self.plan(request.into_inner()).await)
+    }
+
+    async fn change_members(&self, request: Request<ChangeMembersRequest>) -> Result<Response<ChangePlan>, Status> {
+        self.answer(self.change(request).await)
+    }
+
+    async fn moves(&self, _: Request<MovesRequest>) -> Result<Response<MovesResponse>, Status> {
+        Ok(Response::new(self.moves()))
+    }
+
+    async fn epochs(&self, _: Request<EpochsRequest>) -> Result<Response<EpochsResponse>, Status> {
+        Ok(Response::new(self.epochs()))
+    }
+
+    async fn create_keyspace(
+        &self,
+        request: Request<CreateKeyspaceRequest>,
+    ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        self.answer(self.create(request).await)
+    }
+
+    async fn list_keyspaces(
+        &self,
+        request: Request<ListKeyspacesRequest>,
+    ) -> Result<Response<ListKeyspacesResponse>, Status> {
+        let state = self.state();
+        let response = |(id, keyspace): (&KeyspaceId, &Keyspace)| {
+            let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
+            keyspace_response(*id, (keyspace, wanted), state.epoch.0)
+        };
+        let (caller, latest) = (Caller::of(&request)?, self.agreed());
+        let permit = caller.permit(&latest);
+        let visible = state.keyspaces.iter().filter(|(_, keyspace)| permit.shows_keyspace(&keyspace.name));
+        Ok(Response::new(ListKeyspacesResponse { keyspaces: visible.map(response).collect() }))
+    }
+
+    async fn alter_keyspace(
+        &self,
+        request: Request<AlterKeyspaceRequest>,
+    ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        self.answer(self.alter(request).await)
+    }
+
+    async fn drop_keyspace(&self, request: Request<DropKeyspaceRequest>) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, &request.get_ref().keyspace)?;
+        self.answer(self.drop_one(request).await)
+    }
+
+    async fn plan_keyspace(
+        &self,
+        request: Request<AlterKeyspaceRequest>,
+    ) -> Result<Response<KeyspaceResponse>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        self.answer(self.plan_copies(request.into_inner()).await)
+    }
+
+    async fn install_plugin(
+        &self,
+        request: Request<Streaming<InstallPluginRequest>>,
+    ) -> Result<Response<Self::InstallPluginStream>, Status> {
+        let (caller, (sign, pieces)) = (Caller::of(&request)?, signed(request));
+        let hash = self.answer(self.install(pieces, sign).await)?.into_inner();
+        let progress = plugins::progress(self.handle.clone(), hash).map(move |mut progress| {
+            hide_samples(&caller, progress.iter_mut().flat_map(|progress| &mut progress.plugin));
+            progress
+        });
+        Ok(Response::new(progress.boxed()))
+    }
+
+    async fn list_plugins(
+        &self,
+        request: Request<ListPluginsRequest>,
+    ) -> Result<Response<ListPluginsResponse>, Status> {
+        let mut list = self.list_of_plugins().await;
+        hide_samples(&*Caller::of(&request)?, &mut list.plugins);
+        Ok(Response::new(list))
+    }
+
+    async fn list_conflicts(
+        &self,
+        request: Request<v1::ListConflictsRequest>,
+    ) -> Result<Response<v1::ListConflictsResponse>, Status> {
+        Ok(Response::new(shadows::conflicts(self.handle.plugins.shadows(), &*Caller::of(&request)?)))
+    }
+
+    async fn remove_plugin(
+        &self,
+        request: Request<RemovePluginRequest>,
+    ) -> Result<Response<RemovePluginResponse>, Status> {
+        let (sign, request) = signed(request);
+        self.answer(self.remove(request, sign).await)
+    }
+
+    async fn alter_plugin(
+        &self,
+        request: Request<AlterPluginRequest>,
+    ) -> Result<Response<AlterPluginResponse>, Status> {
+        if let Some(Change::Shadow(keyspace) | Change::ShadowOff(keyspace)) = &request.get_ref().change {
+            administers(&request, keyspace)?;
+        }
+        let (caller, (sign, request)) = (Caller::of(&request)?, signed(request));
+        let mut altered = self.answer(self.alter_plugin_entry(request, sign).await)?;
+        hide_samples(&caller, &mut altered.get_mut().plugin);
+        Ok(altered)
+    }
+}
+
+fn ring(state: &State) -> Result<&Ring, Fault> {
+    state.ring.as_ref().ok_or_else(|| {
+        let (joined, expected) = (state.members.len() as u32, state.expect);
+        mks_logic::protocol::error::OpError::Forming { joined, expected }.into()
+    })
+}
+
+fn owned(ring: &Ring, node: NodeId) -> u32 {
+    ring.owned_by(node, RING_WIDTH_MAX) as u32
+}
+
+fn range(partition: PartitionId, tables: Tables<'_>) -> RingRange {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+    let number = u32::from(partition.0);
+    RingRange {
+        first: number,
+        last: number,
+        owners: ids(tables.old),
+        next: tables.next.map_or_else(Vec::new, ids),
+        cut_over: tables.next.is_some_and(|next| next == tables.read),
+    }
+}
+
+/// The whole table, neighbours with the same owners together.
+fn ranges(state: &State, ring: &Ring) -> Vec<RingRange> {
+    let mut ranges: Vec<RingRange> = Vec::new();
+    for (partition, _) in ring.iter() {
+        let all = Copies { n: RING_WIDTH_MAX, ..Copies::default() };
+        let next = range(partition, state.tables_of(partition, (all, all)));
+        let same =
+            |last: &RingRange| (&last.owners, &last.next, last.cut_over) == (&next.owners, &next.next, next.cut_over);
+        match ranges.last_mut() {
+            Some(last) if same(last) => last.last = next.last,
+            _ => ranges.push(next),
+        }
+    }
+    ranges
+}

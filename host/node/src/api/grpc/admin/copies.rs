@@ -1,0 +1,102 @@
+//! Another definition of a keyspace, and what it would move: mostly for another number of copies.
+
+use super::AdminService;
+use super::keyspaces::{changed_keyspace, keyspace_response, named};
+use super::rights::signed;
+use crate::cluster::epoch_log::ProposeError;
+use crate::cluster::plugins::Unreadable;
+use crate::format::fault::{Fault, Reason};
+use mks_logic::cluster::{Copies, Entry, Keyspace, Refusal, State};
+use mks_logic::model::id::{Epoch, KeyspaceId};
+use mks_proto::v1::{AlterKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use tonic::Request;
+
+/// How long an alteration is tried again while others change the cluster.
+const ALTER_WAIT: Duration = Duration::from_secs(5);
+
+impl AdminService {
+    pub(super) async fn alter(&self, request: Request<AlterKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
+        let (sign, request) = signed(request);
+        let deadline = Instant::now() + ALTER_WAIT;
+        loop {
+            let state = self.agreed();
+            let (id, in_force, keyspace) = self.altered(&state, request.keyspace.clone())?;
+            self.try_data_type(&state, id, &keyspace).await?;
+            let seen = request.planned_in.map_or(state.epoch, Epoch);
+            let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
+            match self.handle.epoch_log.propose(sign(entry)?).await {
+                // What was left out is filled in from another state than the log has by now: somebody else may have
+                // altered just that.
+                Err(ProposeError::Refused(Refusal::Stale { now, .. }))
+                    if request.planned_in.is_none() && Instant::now() < deadline =>
+                {
+                    let mut log = self.handle.epoch_log.watch();
+                    drop(timeout_at(deadline, log.wait_for(|state| state.epoch >= now)).await);
+                }
+                done => {
+                    done?;
+                    return Ok(shown(&self.agreed(), id, in_force, keyspace));
+                }
+            }
+        }
+    }
+
+    /// Clients could not use values that the new version of a data type can't read.
+    async fn try_data_type(&self, state: &State, id: KeyspaceId, keyspace: &Keyspace) -> Result<(), Fault> {
+        let code = keyspace.resolver_hash;
+        let is_new = |current: &Keyspace| current.is_of_same_type(keyspace) && current.resolver_hash != code;
+        if !keyspace.typed() || !state.keyspaces.get(&id).is_some_and(is_new) {
+            return Ok(());
+        }
+        let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::protocol::error::OpError::NotAdmitted)?;
+        let (plugins, store) = (Arc::clone(&self.handle.plugins), Arc::clone(&opened.store));
+        let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, code));
+        let tried = tried.await.map_err(|_| Fault::wrong_answer())?;
+        tried.map(drop).map_err(|Unreadable { key, reason }| {
+            let key = String::from_utf8_lossy(&key.partition_key);
+            let Keyspace { name, resolver, .. } = keyspace;
+            Fault::new(
+                Reason::UnreadableValues,
+                format!(
+                    "{resolver} can't read the stored value of key {key:?} in keyspace {name:?}: {reason}. Nothing was \
+                     changed"
+                ),
+            )
+        })
+    }
+
+    pub(super) async fn plan_copies(&self, request: AlterKeyspaceRequest) -> Result<KeyspaceResponse, Fault> {
+        let state = self.agreed();
+        let (id, in_force, keyspace) = self.altered(&state, request.keyspace)?;
+        let (planned, wanted) = (Arc::clone(&state), keyspace.clone());
+        let plan = self.solved(move || planned.plan_keyspace(&wanted)).await?;
+        let widens = keyspace.n > state.ring_width();
+        let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
+        let plan = self.shown(&state, &plan, widens.then(note).into_iter().collect());
+        Ok(KeyspaceResponse { plan: Some(plan), ..shown(&state, id, in_force, keyspace) })
+    }
+
+    /// The keyspace as it is asked for, and the copies that it has as soon as that is agreed. What it can't have at
+    /// once is made by a change, and it has what it had until that has ended.
+    fn altered(
+        &self,
+        state: &State,
+        changes: Option<KeyspaceDefinition>,
+    ) -> Result<(KeyspaceId, Copies, Keyspace), Fault> {
+        let changes = named(changes)?;
+        let known = state.keyspace(&changes.name);
+        let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
+        let wanted = state.copies_wanted(id).unwrap_or(current.copies());
+        let keyspace = changed_keyspace(&self.handle, (current, wanted), changes)?;
+        let at_once = state.has_at_once(id, keyspace.copies());
+        Ok((id, if at_once { keyspace.copies() } else { current.copies() }, keyspace))
+    }
+}
+
+fn shown(state: &State, id: KeyspaceId, in_force: Copies, keyspace: Keyspace) -> KeyspaceResponse {
+    let (Copies { n, r, w }, wanted) = (in_force, keyspace.copies());
+    keyspace_response(id, (&Keyspace { n, r, w, ..keyspace }, wanted), state.epoch.0)
+}

@@ -1,0 +1,188 @@
+//! The rules of keyspace definitions: defaults, settings that exclude each other, and conversion from and to protobuf.
+
+use super::ring;
+use crate::format::fault::{Fault, Reason};
+use crate::service::convert::durability;
+use crate::service::handle::Handle;
+use mks_logic::cluster::{Copies, Keyspace, Plugin};
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::port::{Durability, ResolverHash, Role};
+use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
+
+/// Owners of each key where nobody says otherwise and the ring is wide enough.
+const N_DEFAULT: u8 = 3;
+const RESOLVER_DEFAULT: &str = "lww";
+/// The resolver that leaves siblings to readers.
+const KEEP_SIBLINGS: &str = "keep-siblings";
+
+pub(super) fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDefinition, Fault> {
+    definition
+        .filter(|definition| !definition.name.is_empty())
+        .ok_or_else(|| Fault::invalid("the keyspace has no name; set one"))
+}
+
+/// Fills in what was left out.
+pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
+    let state = handle.state.load_full();
+    let width = ring(&state)?.width();
+    let n = small("n", wanted.n)?.unwrap_or(N_DEFAULT.min(width));
+    if n == 0 || n > width {
+        let wider = if n == 0 { "" } else { "; create it with fewer copies, then raise n with `mks keyspace alter`" };
+        return Err(Fault::invalid(format!("n = {n} copies; the ring of this cluster allows 1 to {width}{wider}")));
+    }
+    let majority = n / 2 + 1;
+    check_typed(&wanted)?;
+    let (resolver, resolver_hash, role) = match &wanted.data_type {
+        Some(name) => code(handle, name, true)?,
+        None => code(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
+    };
+    let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
+    check_causal(&resolver, role, causal)?;
+    check_lifetime(Keyspace {
+        name: wanted.name,
+        n,
+        r: small("r", wanted.r)?.unwrap_or(majority),
+        w: small("w", wanted.w)?.unwrap_or(majority),
+        durability: durability(wanted.durability)?.unwrap_or(Durability::Sync),
+        ttl_ms: wanted.ttl_ms.unwrap_or(0),
+        resolver,
+        resolver_hash,
+        causal,
+        quarantined: false,
+        role,
+    })
+}
+
+/// Keeps what was left out; but with another number of copies, quorums that were left out become majorities of it.
+pub(super) fn changed_keyspace(
+    handle: &Handle,
+    (current, has): (&Keyspace, Copies),
+    changes: KeyspaceDefinition,
+) -> Result<Keyspace, Fault> {
+    let n = small("n", changes.n)?.unwrap_or(has.n);
+    let kept = if n == has.n { has } else { Copies::usual(n) };
+    check_typed(&changes)?;
+    let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
+        (Some(name), _) => code(handle, name, true)?,
+        (None, Some(name)) => code(handle, name, false)?,
+        (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
+    };
+    let causal = changes.causal.unwrap_or(current.causal);
+    check_causal(&resolver, role, causal)?;
+    check_lifetime(Keyspace {
+        name: changes.name,
+        n,
+        r: small("r", changes.r)?.unwrap_or(kept.r),
+        w: small("w", changes.w)?.unwrap_or(kept.w),
+        durability: durability(changes.durability)?.unwrap_or(current.durability),
+        ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
+        resolver,
+        resolver_hash,
+        causal,
+        quarantined: false,
+        role,
+    })
+}
+
+/// A data type, or else a resolver, by its name: one that is part of every node, or a plugin.
+fn code(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
+    let fits = |role: Role| (role == Role::DataType) == typed;
+    let builtin = || handle.builtin.iter().filter(|(.., role)| fits(*role));
+    if let Some(code) = builtin().find(|(known, ..)| known == name) {
+        return Ok(code.clone());
+    }
+    // The pump may hear of what was just armed a moment later.
+    let state = handle.epoch_log.watch().borrow().clone();
+    if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
+        return Ok((plugin.full_name(), hash, plugin.role));
+    }
+    let plugins = state.plugins.values().filter(|plugin| fits(plugin.role)).map(Plugin::full_name);
+    let names = builtin().map(|(name, ..)| name.clone()).chain(plugins).collect::<Vec<_>>().join(", ");
+    let what = if typed { "data type" } else { "resolver" };
+    let message = format!("there is no {what} named {name:?}; this cluster has {names}");
+    Err(Fault::new(Reason::UnknownResolver, message))
+}
+
+/// Whether owners keep all versions, for readers to settle.
+fn keeps_siblings(resolver: &str, role: Role) -> bool {
+    !role.settles() || resolver == KEEP_SIBLINGS
+}
+
+/// Settings that contradict each other in a way that would lose writes, or pile them up, without a word.
+fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
+    match (keeps_siblings(resolver, role), causal) {
+        (true, false) => Err(Fault::invalid(format!(
+            "{resolver} keeps siblings, so it needs a causal keyspace: without contexts, clients could not replace \
+             them. Create a new keyspace with this resolver"
+        ))),
+        (true, true) | (false, false) => Ok(()),
+        (false, true) => Err(Fault::invalid(format!(
+            "{resolver} discards concurrent versions, so it can't be used in a causal keyspace: two replicas could \
+             discard different ones and lose both. Choose keep-siblings or a resolver that merges at read, such as \
+             cart-merge"
+        ))),
+    }
+}
+
+/// Lifetimes go with the last write, or with siblings.
+fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
+    if keyspace.ttl_ms == 0 || keyspace.takes_lifetimes() {
+        return Ok(keyspace);
+    }
+    Err(Fault::invalid(format!(
+        "with the resolver {}, expired values could still win over later writes. Set the lifetime (ttl) to 0, or use \
+         the resolver {RESOLVER_DEFAULT}",
+        keyspace.resolver
+    )))
+}
+
+/// A data type takes the place of a resolver.
+fn check_typed(definition: &KeyspaceDefinition) -> Result<(), Fault> {
+    match (&definition.data_type, &definition.resolver) {
+        (Some(data_type), Some(resolver)) => Err(Fault::invalid(format!(
+            "both a data type ({data_type:?}) and a resolver ({resolver:?}) are set; a keyspace takes only one of them"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn small(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
+    let Some(number) = number else { return Ok(None) };
+    let small = u8::try_from(number)
+        .map_err(|_| Fault::invalid(format!("{what} is {number}, but it is a number of owners, 255 at most")));
+    small.map(Some)
+}
+
+pub(super) fn keyspace_response(
+    id: KeyspaceId,
+    (keyspace, wanted): (&Keyspace, Copies),
+    epoch: u64,
+) -> KeyspaceResponse {
+    let durability = match keyspace.durability {
+        Durability::Os => v1::Durability::Os,
+        Durability::Sync => v1::Durability::Sync,
+    };
+    KeyspaceResponse {
+        id: id.0,
+        keyspace: Some(KeyspaceDefinition {
+            name: keyspace.name.clone(),
+            n: Some(keyspace.n.into()),
+            r: Some(keyspace.r.into()),
+            w: Some(keyspace.w.into()),
+            durability: durability.into(),
+            ttl_ms: Some(keyspace.ttl_ms),
+            resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
+            causal: Some(keyspace.causal),
+            data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
+        }),
+        resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
+        epoch,
+        next: (keyspace.copies() != wanted).then(|| v1::Copies {
+            n: wanted.n.into(),
+            r: wanted.r.into(),
+            w: wanted.w.into(),
+        }),
+        plan: None,
+        waits: Vec::new(),
+    }
+}

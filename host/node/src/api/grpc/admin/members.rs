@@ -1,0 +1,236 @@
+//! Changes of the members: what they would move, how they are asked for, and what changed lately.
+
+use super::rights::signed;
+use super::{AdminService, ring};
+use crate::cluster::epoch_log::ProposeError;
+use crate::format::fault::{Fault, Reason};
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
+use mks_logic::cluster::{Entry, Load, Plan, Refusal, Standing, State, Wish};
+use mks_logic::model::id::{Epoch, NodeId};
+use mks_proto::v1::{
+    self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, PlaceNode,
+    PlanChangeRequest, PlannedLoad, ReplaceNode, WeighNode,
+};
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+use tonic::Request;
+
+/// Wishes of one request at most.
+const WISHES_MAX: usize = 64;
+/// Plans that are made at the same time: each one solves a ring, which takes seconds for the largest clusters.
+static PLANS: Semaphore = Semaphore::const_new(2);
+
+impl AdminService {
+    /// What the log says, which the pump may not have seen yet.
+    pub(super) fn agreed(&self) -> Arc<State> {
+        Arc::clone(&self.handle.epoch_log.watch().borrow())
+    }
+
+    pub(super) async fn plan(&self, request: PlanChangeRequest) -> Result<ChangePlan, Fault> {
+        let state = self.agreed();
+        let wishes = self.wishes(&state, request.wishes, request.force)?;
+        self.planned(&state, &wishes).await
+    }
+
+    async fn planned(&self, state: &Arc<State>, wishes: &[Wish]) -> Result<ChangePlan, Fault> {
+        let (planned, asked) = (Arc::clone(state), wishes.to_vec());
+        let plan = self.solved(move || planned.plan(&asked)).await?;
+        Ok(self.shown(state, &plan, self.notes(state, wishes)))
+    }
+
+    /// Makes a plan, away from the tasks that serve.
+    pub(super) async fn solved(
+        &self,
+        plan: impl FnOnce() -> Result<Plan, Refusal> + Send + 'static,
+    ) -> Result<Plan, Fault> {
+        let _turn = PLANS.acquire().await;
+        let plan = tokio::task::spawn_blocking(plan).await.map_err(|_| Fault::wrong_answer())?;
+        plan.map_err(refused)
+    }
+
+    /// All wishes are planned together first, so that none is granted where one of them can't be.
+    pub(super) async fn change(&self, request: Request<ChangeMembersRequest>) -> Result<ChangePlan, Fault> {
+        let (sign, request) = signed(request);
+        let state = self.agreed();
+        let wishes = self.wishes(&state, request.wishes, request.force)?;
+        let mut plan = self.planned(&state, &wishes).await?;
+        let mut seen = request.planned_in.map(Epoch);
+        for (granted, wish) in wishes.iter().enumerate() {
+            // The first one may move the epoch itself.
+            let entry = Entry::Change { wish: wish.clone(), seen: seen.take() };
+            if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
+                let fault = match error {
+                    ProposeError::Refused(refusal) => refused(refusal),
+                    other => other.into(),
+                };
+                return Err(partly(granted, wishes.len(), fault));
+            }
+        }
+        plan.asked = Some(self.agreed().asked);
+        Ok(plan)
+    }
+
+    pub(super) fn shown(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
+        notes.extend(plan.loads.iter().filter(|load| !self.seems_alive(state, load.node)).filter_map(stalled));
+        let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
+        let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
+        let load = |load: &Load| PlannedLoad {
+            node: load.node.0,
+            before: load.before,
+            after: load.after,
+            gains: load.gains,
+            loses: load.loses,
+        };
+        ChangePlan {
+            epoch: plan.epoch.0,
+            copies: plan.copies.into(),
+            partitions: plan.partitions,
+            moved: plan.moved,
+            slots: plan.slots,
+            bytes: (owned > 0).then(|| bytes(owned as u64)),
+            loads: plan.loads.iter().map(load).collect(),
+            notes,
+            asked: None,
+        }
+    }
+
+    /// What a request wants, as the log takes it.
+    fn wishes(&self, state: &State, wishes: Vec<v1::Wish>, force: bool) -> Result<Vec<Wish>, Fault> {
+        ring(state)?;
+        if wishes.is_empty() || wishes.len() > WISHES_MAX {
+            return Err(Fault::invalid(format!("{} changes in one request; send 1 to {WISHES_MAX}", wishes.len())));
+        }
+        wishes.into_iter().map(|wish| self.wish(state, wish, force)).collect()
+    }
+
+    fn wish(&self, state: &State, wish: v1::Wish, force: bool) -> Result<Wish, Fault> {
+        use v1::wish::Wish as Asked;
+        let asked = wish.wish;
+        let asked = asked.ok_or_else(|| {
+            Fault::invalid("this node does not know the requested change; it may run an older release")
+        })?;
+        Ok(match asked {
+            Asked::Accept(AcceptNode { node }) => Wish::Accept { node: NodeId(node) },
+            Asked::Leave(LeaveNode { node, dead }) => {
+                let node = NodeId(node);
+                if dead && !force && self.seems_alive(state, node) {
+                    return Err(alive(node));
+                }
+                Wish::Leave { node, dead }
+            }
+            Asked::Replace(ReplaceNode { gone, by }) => {
+                let (gone, by) = (NodeId(gone), NodeId(by));
+                if !force && self.seems_alive(state, gone) {
+                    return Err(alive(gone));
+                }
+                Wish::Replace { gone, by, dead: true }
+            }
+            Asked::Weight(WeighNode { node, weight }) => Wish::Weight { node: NodeId(node), weight },
+            Asked::Zone(PlaceNode { node, zone }) => Wish::Zone { node: NodeId(node), zone },
+        })
+    }
+
+    /// Whether a member answers gossip, as this node sees it; one that it has not heard of yet does.
+    fn seems_alive(&self, state: &State, node: NodeId) -> bool {
+        let view = self.handle.view.load();
+        let peer = view.peers.iter().find(|peer| peer.node == node);
+        state.members.contains_key(&node) && peer.is_none_or(|peer| peer.alive)
+    }
+
+    /// What whoever asks should know.
+    fn notes(&self, state: &State, wishes: &[Wish]) -> Vec<String> {
+        let away = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
+        let note = |wish: &Wish| match wish {
+            Wish::Leave { node, dead: false } if away(node) => Some(format!(
+                "{node} does not answer gossip. Its partitions move, but it only leaves when it is back and has \
+                 handed over the data that only it holds. If it is lost for good: mks node leave {} --dead",
+                node.0
+            )),
+            _ => None,
+        };
+        wishes.iter().filter_map(note).collect()
+    }
+
+    pub(super) fn epochs(&self) -> EpochsResponse {
+        let state = self.agreed();
+        let event = |event: &mks_logic::cluster::Event| EpochEvent {
+            epoch: event.epoch.0,
+            at_ms: event.at_ms,
+            who: event.who.clone(),
+            what: event.what.clone(),
+            times: event.times,
+        };
+        EpochsResponse { epoch: state.epoch.0, events: state.history.iter().map(event).collect() }
+    }
+}
+
+/// What a plan means for a node that does not answer gossip.
+fn stalled(load: &Load) -> Option<String> {
+    let Load { node, gains, .. } = load;
+    (*gains > 0).then(|| {
+        format!(
+            "{node} does not answer gossip, and {gains} partitions would move to it: the change can't complete until \
+             it is back. If it is lost for good, first run: mks node leave {} --dead",
+            node.0
+        )
+    })
+}
+
+/// The fault that ended a request after some of its wishes were granted. Such a request must not be repeated as it is,
+/// which clients do by themselves where a fault says that nothing was done.
+fn partly(granted: usize, wishes: usize, fault: Fault) -> Fault {
+    if granted == 0 {
+        return fault;
+    }
+    let message = format!("{}; {granted} of {wishes} changes were already accepted", fault.message);
+    let reason = if fault.reason == Reason::NoLeader { Reason::Unconfirmed } else { fault.reason };
+    Fault { message, reason, ..fault }
+}
+
+fn alive(node: NodeId) -> Fault {
+    let message = format!(
+        "{node} answers gossip, so it is not dead. To remove a running node, use `mks node leave {}`, which first \
+         moves its data. If the node is dead all the same, repeat the command with --force",
+        node.0
+    );
+    Fault::new(Reason::NodeAlive, message)
+}
+
+/// In a cluster that has its ring, what comes at the wrong moment is about a member's standing.
+fn refused(refusal: Refusal) -> Fault {
+    match refusal {
+        Refusal::Order(message) => Fault::new(Reason::Standing, message),
+        other => other.into(),
+    }
+}
+
+pub(super) fn standing(standing: Standing) -> v1::Standing {
+    match standing {
+        Standing::Joining => v1::Standing::Joining,
+        Standing::Up => v1::Standing::Up,
+        Standing::Leaving => v1::Standing::Leaving,
+        Standing::Dead => v1::Standing::Dead,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_says_when_partitions_would_move_to_a_node_that_is_down() {
+        let load = Load { node: NodeId(3), before: 64, after: 96, gains: 32, loses: 0 };
+        let note = stalled(&load).unwrap();
+        assert!(note.contains("32 partitions would move to it") && note.contains("mks node leave 3 --dead"), "{note}");
+        assert_eq!(stalled(&Load { gains: 0, ..load }), None);
+    }
+
+    #[test]
+    fn a_request_that_was_granted_in_part_does_not_invite_a_repetition() {
+        let fault = || Fault::new(Reason::NoLeader, "no leader");
+        assert_eq!(partly(0, 2, fault()), fault());
+        let partly = partly(1, 2, fault());
+        assert_eq!(partly.reason.code(), tonic::Code::DeadlineExceeded);
+        assert!(partly.message.contains("1 of 2 changes were already accepted"), "{partly}");
+    }
+}

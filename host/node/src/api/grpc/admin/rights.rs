@@ -1,0 +1,57 @@
+//! The rights that administrative calls need beyond that of their method, and the parts of answers that need one.
+
+use crate::format::fault::Fault;
+use crate::format::warning::Code;
+use crate::security::{Action, Caller};
+use mks_logic::cluster::Entry;
+use mks_logic::cluster::access::Right;
+use mks_proto::v1::{KeyspaceDefinition, Plugin, StatusResponse};
+use tonic::Request;
+
+/// Metadata in which a client says who asks.
+const WHO: &str = "mks-who";
+
+/// Signs entries for a caller: see [`Caller::sign`].
+pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
+
+impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
+
+/// The message of a request, and what signs its entries.
+pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
+    let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
+    let caller = Caller::of(&request);
+    (move |entry| caller.clone()?.sign(entry, &who), request.into_inner())
+}
+
+/// Demands the right `admin` on a keyspace.
+pub(super) fn administers<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
+    let caller = Caller::of(request)?;
+    caller.permit(&caller.state()).require(Action::CONFIGURE, keyspace)
+}
+
+pub(super) fn name_of(definition: Option<&KeyspaceDefinition>) -> &str {
+    definition.map_or("", |definition| &definition.name)
+}
+
+/// Without the right `observe`, a user sees only what a client needs to route its requests.
+pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusResponse {
+    if caller.permit(&caller.state()).shows(Right::Observe, "") {
+        return status;
+    }
+    let StatusResponse { node, cluster, epoch, version, ready, not_ready, .. } = status;
+    let hidden =
+        Code::Hidden.warn("warnings and figures are hidden: your user lacks the right `observe`", "mks whoami");
+    let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
+    StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
+}
+
+/// The samples of a shadow have keys and values, so they need the right `read`.
+pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
+    let state = caller.state();
+    let permit = caller.permit(&state);
+    for shadow in plugins.into_iter().flat_map(|plugin| &mut plugin.shadows) {
+        if !permit.shows(Right::Read, &shadow.keyspace) {
+            shadow.samples.clear();
+        }
+    }
+}

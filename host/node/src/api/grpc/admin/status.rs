@@ -1,0 +1,56 @@
+//! The answer of `Admin.Status`.
+
+use super::{AdminService, scrub, store};
+use crate::service::status;
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+use mks_proto::v1::{LogStatus, NodeReport, SealStatus, StatusResponse};
+
+impl AdminService {
+    pub(super) fn status(&self) -> StatusResponse {
+        let handle = &self.handle;
+        let (state, view, not_ready) = (self.state(), handle.view.load_full(), status::not_ready(handle));
+        let NodeReport { node, version, uptime_ms, resident_bytes, operations, warnings, .. } = status::report(handle);
+        StatusResponse {
+            node,
+            incarnation: view.incarnation.0,
+            cluster: format!("{:032x}", state.cluster),
+            epoch: state.epoch.0,
+            version,
+            ready: not_ready.is_none(),
+            not_ready: not_ready.map(|warning| warning.text).unwrap_or_default(),
+            uptime_ms,
+            store: handle.lifecycle.opened.get().map(|opened| store::status(opened.store.stats(), &opened.adapter)),
+            log: Some(self.log_status()),
+            operations,
+            warnings: warnings.iter().map(|warning| warning.text.clone()).collect(),
+            resident_bytes,
+            scrub: Some(scrub::status(&view.scrub)),
+            seals: Some(self.seals(&state)),
+            warning_details: warnings,
+        }
+    }
+
+    fn log_status(&self) -> LogStatus {
+        let log = self.handle.epoch_log.status();
+        let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+        LogStatus {
+            leader: log.leader.map_or(0, |leader| leader.0),
+            term: log.term,
+            applied: log.applied,
+            voters: ids(&log.voters),
+            learners: ids(&log.learners),
+        }
+    }
+
+    fn seals(&self, state: &State) -> SealStatus {
+        let sealing = self.handle.view.load().sealing;
+        SealStatus {
+            closed: state.closed().epoch.0,
+            sealed: state.partitions().map(|partition| state.sealed(partition).epoch.0).collect(),
+            waits: status::seal_waits(&self.handle, state),
+            purging: sealing.map_or(0, |sealing| sealing.purging),
+            purged: sealing.map_or(0, |sealing| sealing.purged),
+        }
+    }
+}

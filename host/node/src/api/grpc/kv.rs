@@ -1,0 +1,165 @@
+//! `mks.v1.Kv`: unary calls, one request to the pump each. The hungry use [`super::session`].
+
+use super::session::Session;
+use crate::format::fault::{Fault, Reason};
+use crate::format::token::Seals;
+use crate::net::{Pool, Refused, Stopping, Unread};
+use crate::observe::metrics::Surface;
+use crate::observe::trace::Span;
+use crate::security::Caller;
+use crate::service::convert::{self, Checker, timeout_of};
+use crate::service::handle::Handle;
+use crate::service::scan::{self, Step};
+use crate::service::stream::Reader;
+use crate::service::watch;
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::request;
+use mks_proto::CONTEXT_BYTES_MAX;
+use mks_proto::v1::kv_server::Kv;
+use mks_proto::v1::{
+    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRequest, GetRequest, GetResponse, PutRequest,
+    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
+    WatchResponse, WriteResponse,
+};
+use std::sync::Arc;
+use tonic::{Request, Response, Status, Streaming};
+
+/// The service on one node.
+#[derive(Clone, Debug)]
+pub(super) struct KvService {
+    handle: Handle,
+    stopping: Stopping,
+}
+
+impl KvService {
+    pub(super) const fn new(handle: Handle, stopping: Stopping) -> Self {
+        Self { handle, stopping }
+    }
+
+    /// What the connection of a call has not read of its answers.
+    fn unread<M>(&self, request: &Request<M>) -> Arc<Unread> {
+        let known = request.extensions().get::<Arc<Unread>>().cloned();
+        known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.intake)))
+    }
+
+    fn reader<M>(&self, request: &Request<M>) -> Result<Reader, Fault> {
+        Ok(Reader { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
+    }
+
+    /// Checks a message, asks the pump, and waits for its reply.
+    async fn ask<M>(
+        &self,
+        request: Request<M>,
+        check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
+    ) -> Result<(Reply, Seals), Fault> {
+        let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
+        // Clients with a retry policy add it from the second attempt on.
+        let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
+        let timeout = timeout_of(request.metadata());
+        let span = handle
+            .tracer
+            .as_ref()
+            .and_then(|tracer| tracer.request(|| caller.method_path().to_owned(), request.metadata().as_ref()));
+        let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
+        request.retried |= retried;
+        request.connection = unread.connection(handle.node);
+        let seals = handle.seals(&request);
+        let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
+        caller.charge(&reply);
+        // Whether there is room: the answer itself takes it, and is made before another call has a turn.
+        drop(unread.hold(&reply)?);
+        Ok((reply, seals))
+    }
+
+    /// Checks a message, and counts it if it is malformed.
+    fn check<T>(&self, caller: &Caller, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
+        let handle = &self.handle;
+        convert::check(handle, caller, check).inspect_err(|fault| {
+            if fault.reason.blames_input() {
+                handle.metrics.malformed(Surface::Grpc);
+            }
+        })
+    }
+}
+
+fn streamed<T>(stream: T) -> Response<T> {
+    let mut response = Response::new(stream);
+    response.extensions_mut().insert(Pool::Streams);
+    response
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    type SessionStream = Session;
+    type ScanStream = BoxStream<'static, Result<ScanResponse, Status>>;
+    type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
+
+    async fn put(&self, request: Request<PutRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, seals) = self.ask(request, |checker, message| checker.put(message)).await?;
+        Ok(Response::new(convert::written(reply, &seals)?))
+    }
+
+    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+        let (reply, seals) = self.ask(request, |checker, message| checker.get(message)).await?;
+        match convert::found(reply, &seals) {
+            // An error's details travel in headers, where clients take only a few KiB.
+            Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
+                Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
+            }
+            found => Ok(Response::new(found?)),
+        }
+    }
+
+    async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, seals) = self.ask(request, |checker, message| checker.delete(message)).await?;
+        Ok(Response::new(convert::written(reply, &seals)?))
+    }
+
+    async fn batch(&self, request: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
+        let (reply, seals) = self.ask(request, |checker, message| checker.batch(message)).await?;
+        Ok(Response::new(convert::batch(reply, &seals)?))
+    }
+
+    async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
+        let (reply, _) = self.ask(request, |checker, message| checker.apply(message)).await?;
+        Ok(Response::new(convert::applied(reply)?))
+    }
+
+    async fn view(&self, request: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
+        let (reply, _) = self.ask(request, |checker, message| checker.view(message)).await?;
+        Ok(Response::new(convert::viewed(reply)?))
+    }
+
+    async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+        let (reply, seals) = self.ask(request, |checker, message| checker.range(message)).await?;
+        Ok(Response::new(convert::ranged(reply, &seals)?))
+    }
+
+    async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
+        let reader = self.reader(&request)?;
+        let walk = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
+        let partitions = walk.partitions.len() as u32;
+        let steps = scan::start(&self.handle, reader, walk)?;
+        let response = move |(Step { found, count, next, partitions_left, .. }, seals)| {
+            let items = convert::items(found, &seals);
+            ScanResponse { items, count, next, partitions, partitions_left }
+        };
+        Ok(streamed(steps.map(move |step| step.map(response).map_err(Status::from)).boxed()))
+    }
+
+    async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        let reader = self.reader(&request)?;
+        let polls = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
+        let notices = watch::start(&self.handle, reader, polls)?;
+        Ok(streamed(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
+    }
+
+    async fn session(&self, request: Request<Streaming<SessionRequest>>) -> Result<Response<Session>, Status> {
+        let unread = self.unread(&request);
+        let refused = request.extensions().get::<Arc<Refused>>().cloned().unwrap_or_default();
+        let (handle, stopping) = (self.handle.clone(), self.stopping.clone());
+        Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
+    }
+}

@@ -1,0 +1,127 @@
+//! Errors as JSON: `{"error": {"code": 504, "reason": "TIMEOUT", "message": "...", ...}}`.
+
+use crate::format::fault::Fault;
+use crate::format::items::token_text;
+use crate::observe::metrics::Surface;
+use crate::service::handle::Handle;
+use axum::Json;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use mks_proto::CONTEXT_BYTES_MAX;
+use mks_proto::context_text;
+use serde_json::{Value, json};
+
+/// Seconds after which trying again makes sense when the reason passes.
+const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+
+/// What a reader of a causal keyspace has seen, and what a writer there says that it has seen: a token, as base64url.
+pub(super) const CONTEXT: HeaderName = HeaderName::from_static("mks-context");
+/// A session token, as base64url.
+pub(super) const SESSION: HeaderName = HeaderName::from_static("mks-session");
+
+/// Makes nginx pass on each part of a stream at once.
+pub(super) const UNBUFFERED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
+
+/// The error that ends a stream.
+pub(super) fn error_json(fault: &Fault) -> Value {
+    json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })
+}
+
+/// Why there is no good answer.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    status: StatusCode,
+    reason: &'static str,
+    message: String,
+    /// Owners that certainly did it, that were needed, of all, and hints; where owners were asked.
+    tally: Option<[u8; 4]>,
+    passes: bool,
+    blames_input: bool,
+    /// Of an absent key.
+    context: Bytes,
+    session: Bytes,
+}
+
+impl Refusal {
+    /// A refusal of something that no client should have sent.
+    pub(super) fn new(status: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            status,
+            reason,
+            message: message.into(),
+            tally: None,
+            passes: false,
+            blames_input: true,
+            context: Bytes::new(),
+            session: Bytes::new(),
+        }
+    }
+
+    /// The same request may succeed a moment later; the client is not to blame.
+    pub(super) fn passing(self) -> Self {
+        Self { passes: true, blames_input: false, ..self }
+    }
+
+    /// The response, after the counter for nonsense went up if it is.
+    pub(super) fn counted(self, handle: &Handle) -> Response {
+        if self.blames_input {
+            handle.metrics.malformed(Surface::Http);
+        }
+        self.into_response()
+    }
+}
+
+/// Puts a token into a header, unless it is empty.
+pub(super) fn put_token(headers: &mut HeaderMap, name: HeaderName, token: &Bytes) {
+    if let Some(value) = token_text(token).and_then(|text| HeaderValue::try_from(text).ok()) {
+        headers.insert(name, value);
+    }
+}
+
+impl From<Fault> for Refusal {
+    fn from(fault: Fault) -> Self {
+        Self {
+            status: fault.reason.status(),
+            reason: fault.reason.word(),
+            message: fault.message,
+            tally: (fault.needed > 0).then_some([fault.acks, fault.needed, fault.owners, fault.hints]),
+            passes: fault.reason.passes(),
+            blames_input: fault.reason.blames_input(),
+            context: fault.context,
+            session: fault.session,
+        }
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let mut error = json!({ "code": self.status.as_u16(), "reason": self.reason, "message": self.message });
+        if let Some([acks, needed, owners, hints]) = self.tally {
+            error["acks"] = acks.into();
+            error["needed"] = needed.into();
+            error["owners"] = owners.into();
+            error["hints"] = hints.into();
+        }
+        if !self.context.is_empty() {
+            error["context"] = context_text::to_text(&self.context).into();
+        }
+        let mut response = (self.status, Json(json!({ "error": error }))).into_response();
+        if self.passes {
+            response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S);
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            for scheme in ["Basic realm=\"my-key-store\", charset=\"UTF-8\"", "Bearer"] {
+                response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
+            }
+        }
+        // Some clients and proxies drop an answer with longer headers. The context is in the body as well.
+        if self.context.len() <= CONTEXT_BYTES_MAX {
+            put_token(response.headers_mut(), CONTEXT, &self.context);
+        }
+        put_token(response.headers_mut(), SESSION, &self.session);
+        response
+    }
+}

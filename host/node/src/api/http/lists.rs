@@ -1,0 +1,120 @@
+//! Queries: a page as JSON, a whole keyspace as JSON lines, changes as server-sent events.
+
+use super::answer::{Refusal, UNBUFFERED, error_json};
+use super::keys::{query, session_of};
+use super::params::{Params, keyspace_of, range_of, token_of};
+use super::{Called, events};
+use crate::format::fault::Fault;
+use crate::format::items::{Detail, json as item_json, token_text};
+use crate::format::token::Seals;
+use crate::net::{Pool, Stopping, Unread};
+use crate::service::convert::{self, check};
+use crate::service::handle::Handle;
+use crate::service::scan::Step;
+use crate::service::stream::Reader;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use futures_util::StreamExt as _;
+use mks_proto::v1::Show;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::sync::Arc;
+
+/// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
+pub(super) async fn range(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let page = async {
+        let (keyspace, partition_key) = range_of(uri.path())?;
+        let mut request = Params::range(query(&uri), keyspace, partition_key)?;
+        request.options.get_or_insert_default().session = session_of(&headers)?;
+        let detail = detail(request.show);
+        let request = check(&handle, &caller, |checker| checker.range(request))?;
+        let seals = handle.seals(&request);
+        let reply = handle.call(request).await;
+        caller.charge(&reply);
+        drop(Unread::new(handle.intake.clone()).hold(&reply)?);
+        let page = convert::ranged(reply, &seals)?;
+        let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
+        Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
+    };
+    page.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// `GET /v1/keyspaces/{keyspace}/scan?show=&segment=&segments=&next=&limit=&bytes_per_second=`
+///
+/// A line for each key, and after each part a line with the token behind it. The last line has the token `null`, or the
+/// error that ended it.
+pub(super) async fn scan(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
+    Extension(stopping): Extension<Stopping>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let begin = || {
+        let mut request = Params::scan(query(&uri), keyspace_of(uri.path(), "scan")?)?;
+        request.options.get_or_insert_default().session = session_of(&headers)?;
+        let detail = detail(request.show);
+        let walk = check(&handle, &caller, |checker| checker.scan(request))?;
+        Ok((crate::service::scan::start(&handle, Reader { caller, unread, stopping }, walk)?, detail))
+    };
+    match begin() {
+        Err(refusal) => Refusal::counted(refusal, &handle),
+        Ok((steps, detail)) => {
+            let lines = steps.map(move |step| Ok::<_, Infallible>(lines(step, detail)));
+            let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson")), UNBUFFERED];
+            (Extension(Pool::Streams), headers, Body::from_stream(lines)).into_response()
+        }
+    }
+}
+
+/// `GET /v1/keyspaces/{keyspace}/watch?key=&sort=&prefix=&existing=&show=&segment=&segments=&token=`
+///
+/// One event for each message of the watch. Its id is the token, so a browser's `EventSource` resumes by itself.
+pub(super) async fn watch(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
+    Extension(stopping): Extension<Stopping>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let begin = || {
+        let mut request = Params::watch(query(&uri), keyspace_of(uri.path(), "watch")?)?;
+        if let Some(id) = headers.get("last-event-id") {
+            request.token = token_of("the header Last-Event-ID", id.as_bytes())?;
+        }
+        let detail = detail(request.show);
+        let polls = check(&handle, &caller, |checker| checker.watch(request))?;
+        let notices = crate::service::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
+        let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
+        Ok((Extension(Pool::Streams), events).into_response())
+    };
+    begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+fn detail(show: i32) -> Detail {
+    if show == Show::Unspecified as i32 || show == Show::Values as i32 { Detail::Answer } else { Detail::Keys }
+}
+
+fn lines(step: Result<(Step, Seals), Fault>, detail: Detail) -> String {
+    let mut lines = String::new();
+    let mut add = |line: &Value| lines.extend([&line.to_string(), "\n"]);
+    match step {
+        Ok((Step { found, count, next, .. }, seals)) => {
+            convert::items(found, &seals).iter().for_each(|item| add(&item_json(item, detail)));
+            add(&json!({ "next": token_text(&next), "count": count }));
+        }
+        Err(fault) => add(&error_json(&fault)),
+    }
+    lines
+}

@@ -1,0 +1,255 @@
+//! The HTTP surface: keys and values for `curl`, the dashboard, and the pages for probes and Prometheus.
+//!
+//! It builds the same messages as a gRPC client and hands them to the same checks, so that both surfaces refuse alike.
+
+mod answer;
+pub mod params;
+mod origin;
+mod events;
+mod keys;
+mod lists;
+mod admin;
+mod ui;
+mod stray;
+
+use crate::format::fault::{Fault, Reason};
+use crate::net::{self, Outgoing, Seat, Stopping, Unread};
+use crate::observe::metrics::{Format, Surface};
+use crate::observe::trace::Tracer;
+use crate::security::{Caller, Connection, NO_ROUTE};
+use crate::service::handle::Handle;
+use crate::service::status;
+use answer::Refusal;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, any, get};
+use axum::{Extension, Router};
+use events::WATCH_ROUTE;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use mks_logic::cluster::access::Right;
+use mks_tls::Port;
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a connection may take to send the headers of a request, and be quiet between two.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the body of a request may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADERS_MAX: usize = 64;
+/// Request line and headers together; keys of 4 KiB fit, percent-encoded.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// The description of this API, for tools that show it or generate clients.
+const OPENAPI: &str = include_str!("../../../../../proto/openapi.json");
+
+/// Serves HTTP until `shutdown`, then lets what is under way finish for a bounded time.
+///
+/// # Errors
+/// None yet: whatever goes wrong concerns one connection only.
+pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+    let (stop, receiver) = watch::channel(false);
+    let stopping = Stopping::new(receiver);
+    let shared = |router| origin::share(router, &handle.http_origins);
+    let (metrics, router) = (handle.metrics.clone(), shared(router(handle.clone(), stopping.clone())));
+    let (door, probes) = (stopping.clone(), shared(probes(handle.clone())));
+    let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, seat| {
+        let router = if seat == Seat::Regular { &router } else { &probes };
+        connection(stream, seat, router.clone(), handle.clone(), door.clone())
+    });
+    let life = async {
+        shutdown.await;
+        stop.send_replace(true);
+    };
+    tokio::join!(serving, life);
+    Ok(())
+}
+
+async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handle, stopping: Stopping) {
+    let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
+        return;
+    };
+    let begins = tokio::select! {
+        begins = timeout(HEADER_TIMEOUT, stray::speaks_http2(&stream)) => begins,
+        () = stopping.clone().wait() => return,
+    };
+    match begins {
+        Ok(false) => {}
+        Ok(true) => {
+            handle.metrics.malformed(Surface::Http);
+            let state = handle.state.load_full();
+            let clients = state.members.get(&handle.node).map(|member| member.addresses.client.clone());
+            return stray::redirect(stream, clients).await;
+        }
+        // The client sent nothing.
+        Err(_) => return,
+    }
+    let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.intake));
+    let metrics = handle.metrics;
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&client));
+        request.extensions_mut().insert(Arc::clone(&unread));
+        let (answer, unread) = (router.call(request), Arc::clone(&unread));
+        Box::pin(async move { answer.await.map(|response| Outgoing::wrap(response, unread)) })
+    });
+    let mut connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .keep_alive(seat == Seat::Regular)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    let stop = stopping.wait();
+    tokio::pin!(stop);
+    let ended = tokio::select! {
+        ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => ended,
+        () = unread.stalled() => return net::closed_stalled(Surface::Http, &client),
+        () = &mut stop => {
+            std::pin::Pin::new(&mut connection).graceful_shutdown();
+            return drop(connection.await);
+        }
+    };
+    if ended.is_err_and(|error| error.is_parse()) {
+        metrics.malformed(Surface::Http);
+    }
+    let stream = connection.into_parts().io.into_inner();
+    tokio::select! {
+        () = net::linger(stream) => {}
+        () = stop => {}
+    }
+}
+
+/// All routes. Each needs a line in [`crate::security::ROUTES`].
+pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
+    let own = [
+        ("/health", get(health)),
+        ("/ready", get(ready)),
+        ("/metrics", get(metrics)),
+        ("/get", get(keys::get_text)),
+        ("/set", get(keys::set_text).post(keys::set_text)),
+        ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
+        ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range)),
+        ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
+        (WATCH_ROUTE, get(lists::watch)),
+        ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
+    ];
+    own.into_iter().chain(admin::routes()).chain(ui::routes()).collect()
+}
+
+fn guarded(route: &'static str, methods: MethodRouter<Handle>) -> MethodRouter<Handle> {
+    let methods = methods.layer(from_fn_with_state(route, authorize));
+    if route == WATCH_ROUTE { methods.layer(from_fn(events::keep_trying)) } else { methods }
+}
+
+fn router(handle: Handle, stopping: Stopping) -> Router {
+    let served = routes().into_iter().filter(|(path, _)| handle.serves_metrics || *path != "/metrics");
+    served
+        .fold(Router::new(), |router, (route, methods)| {
+            let methods = guarded(route, methods.fallback(wrong_method));
+            match &handle.tracer {
+                Some(tracer) => router.route(route, methods.layer(from_fn_with_state((route, tracer.clone()), trace))),
+                None => router.route(route, methods),
+            }
+        })
+        .fallback(guarded(NO_ROUTE, any(wrong_path)))
+        .layer(Extension(stopping))
+        .with_state(handle)
+}
+
+/// The routes of a connection beyond the limit.
+fn probes(handle: Handle) -> Router {
+    let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+    let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
+    Router::new()
+        .route(WATCH_ROUTE, any(busy).layer(from_fn(events::keep_trying)))
+        .route("/health", guarded("/health", get(health)))
+        .route("/ready", guarded("/ready", get(ready)))
+        .fallback(busy)
+        .with_state(handle)
+}
+
+async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: Request<Body>, next: Next) -> Response {
+    match tracer.request(|| format!("{} {route}", request.method()), request.headers()) {
+        Some(span) => span.as_parent().around(next.run(request)).await,
+        None => next.run(request).await,
+    }
+}
+
+/// The caller of a request, for its handler.
+type Called = Extension<Arc<Caller>>;
+
+/// Every request passes here before its body is read.
+async fn authorize(
+    State(route): State<&'static str>,
+    Extension(client): Extension<Arc<Connection>>,
+    mut request: Request<Body>,
+    next: Next,
+) -> Response {
+    // The dashboard has a login form, and a challenge would open the browser's own.
+    let is_script = request.headers().contains_key("x-requested-with");
+    let mut response = match Caller::admit(&client, route, request.headers()).await {
+        Ok(caller) => {
+            request.extensions_mut().insert(caller);
+            next.run(request).await
+        }
+        Err(fault) => Refusal::from(fault).into_response(),
+    };
+    if is_script && response.status() == StatusCode::UNAUTHORIZED {
+        response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+/// The process lives; that is all.
+async fn health() -> &'static str {
+    "ok\n"
+}
+
+/// Whether clients are served, and if not why.
+async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+    let why = match status::not_ready(&handle) {
+        None => return "ready\n".into_response(),
+        Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why.text,
+        Some(why) => format!("this node is not ready ({}); its log and `mks status` say more", why.code),
+    };
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).passing().into_response()
+}
+
+async fn metrics(State(handle): State<Handle>, headers: HeaderMap) -> Response {
+    let accept: Vec<_> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
+    let format = Format::accepted(&accept.join(","));
+    let page = format.convert(handle.metrics.encode_with(status::gauges(&handle)));
+    ([(CONTENT_TYPE, format.content_type()), (VARY, "accept")], page).into_response()
+}
+
+async fn wrong_path(State(handle): State<Handle>, uri: Uri) -> Response {
+    let message = format!(
+        "{} does not exist; keys are at /v1/keyspaces/KEYSPACE/keys/KEY, and the dashboard is at /ui",
+        uri.path()
+    );
+    Refusal::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", message).counted(&handle)
+}
+
+async fn wrong_method(State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
+    let allowed = match uri.path() {
+        "/set" => "GET, HEAD, POST",
+        "/v1/login" => "POST",
+        path if path.starts_with("/v1/") && path.contains("/keys/") => "GET, HEAD, PUT, DELETE",
+        _ => "GET, HEAD",
+    };
+    let message = format!("{} does not support {method}; use {allowed}", uri.path());
+    let refusal = Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "WRONG_METHOD", message);
+    ([(ALLOW, allowed)], refusal.counted(&handle)).into_response()
+}

@@ -1,0 +1,64 @@
+//! The dashboard: the files of `host/node/ui`, embedded in the binary.
+
+use super::answer::Refusal;
+use crate::service::handle::Handle;
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::{MethodRouter, get};
+
+/// Only this node's own files run. Trusted Types make the browser refuse to parse any string as HTML.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
+
+macro_rules! files {
+    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../../../ui/", $name)))),*] };
+}
+
+static FILES: &[(&str, &str)] = files![
+    "index.html",
+    "style.css",
+    "icon.svg",
+    "main.js",
+    "api.js",
+    "dom.js",
+    "format.js",
+    "login.js",
+    "health.js",
+    "ring.js",
+    "nodes.js",
+    "data.js",
+    "key.js",
+    "plugins.js",
+    "history.js"
+];
+
+pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 3] {
+    // All links are relative, so a proxy may serve the node below a path.
+    [("/ui", get(async || Redirect::temporary("ui/"))), ("/ui/", get(file)), ("/ui/{file}", get(file))]
+}
+
+async fn file(uri: Uri) -> Response {
+    let name = uri.path().strip_prefix("/ui/").filter(|name| !name.is_empty()).unwrap_or("index.html");
+    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else {
+        let message = "the dashboard has no such file; it starts at /ui";
+        return Refusal::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", message).into_response();
+    };
+    let kind = match name.rsplit('.').next() {
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    };
+    let headers = [
+        (CONTENT_TYPE, kind),
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (REFERRER_POLICY, "same-origin"),
+        // After an upgrade, a browser must not mix the files of two releases.
+        (CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, *content).into_response()
+}

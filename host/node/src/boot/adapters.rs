@@ -1,0 +1,202 @@
+//! The storage adapters that a config names: asked what they want, and checked to fit together.
+
+use crate::boot::config::{Adapter, Config, Link, Storage, read_key};
+use anyhow::{Context as _, bail, ensure};
+use mks_logic::port::{Adapt, StartEngine};
+use mks_sandbox::{
+    AdapterConfig, AdapterSource, Compression, OpenedAdapter, Sandbox, StoragePlan, Tuning, ValueAdapter,
+};
+use mks_store::{Adapters, Components, Engine, Options, ShadowOptions, Stack, stack_of};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// What a store is opened with.
+#[derive(Debug)]
+pub struct Chosen {
+    /// The engine, its directory and its settings.
+    pub options: Options,
+    /// What stands in front of it.
+    pub adapters: Adapters,
+    /// Those of them that see values, for figures.
+    pub values: Vec<Arc<ValueAdapter>>,
+    /// Names and versions of all that were asked, or `none`.
+    pub name: String,
+}
+
+/// Where a node keeps its store.
+#[must_use]
+pub fn store_directory(config: &Config) -> PathBuf {
+    config.node.data_dir.join("store")
+}
+
+/// Asks all adapters of a config.
+///
+/// # Errors
+/// When one can't be loaded, refuses its options or secrets, or stands where it does not belong.
+pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
+    let storage = &config.storage;
+    let directory = store_directory(config);
+    let defaults = Options { directory: directory.clone(), reserve_bytes: storage.reserve_bytes, ..Options::default() };
+    let (last, others) = storage.adapter.0.split_last().context("storage.adapter names no adapter")?;
+    let (mut values, mut names) = (Vec::new(), Vec::new());
+    for link in others {
+        let opened = ask(sandbox, link, storage)?;
+        let plan = opened.plan.as_ref().map(|StoragePlan { engine, .. }| engine.as_str());
+        if let Some(engine) = plan.or(opened.engine.as_ref().map(|engine| engine.name())) {
+            bail!(
+                "the storage adapter {} selects the engine {engine}, so it must be the last in storage.adapter",
+                link.adapter
+            );
+        }
+        names.push(format!("{} {}", opened.info.name, opened.info.version));
+        values.extend(opened.values);
+    }
+    let options = if last.adapter == Adapter::Memory {
+        ensure!(
+            !directory.exists(),
+            "{} contains data, which the engine memory would ignore. Name the adapter that wrote the data, or give \
+             this node another data directory",
+            directory.display()
+        );
+        Options { engine: Engine::Memory, ..defaults }
+    } else {
+        let mut last = last.clone();
+        last.options.extend(storage.options.clone());
+        let opened = ask(sandbox, &last, storage)?;
+        names.push(format!("{} {}", opened.info.name, opened.info.version));
+        let options = engine_of(defaults, &opened)?.with_context(|| {
+            format!("the storage adapter {} selects no engine; add an engine after it in storage.adapter", last.adapter)
+        })?;
+        values.extend(opened.values);
+        let shadow = storage.shadow.as_ref().map(|link| shadow(sandbox, link, storage)).transpose()?;
+        Options { shadow, ..options }
+    };
+    // If the directory can't be read, whoever opens it says so.
+    let found = stack_of(&directory).ok().flatten();
+    let options = match &found {
+        Some(Stack { engine: engine @ Engine::Component(_), .. }) if *engine != options.engine => {
+            // It reads what it wrote, for the copy; its options don't matter for that.
+            let mut components = options.components;
+            components.0.extend(engines(config, sandbox)?.0);
+            Options { components, ..options }
+        }
+        _ => options,
+    };
+    let forms = found.map(|stack| stack.forms).unwrap_or_default();
+    let earlier = earlier(sandbox, storage, &forms, &values)?;
+    let chain = values.iter().map(|adapter| Arc::clone(adapter) as Arc<dyn Adapt>).collect();
+    let name = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    Ok(Chosen { options, adapters: Adapters { chain, earlier }, values, name })
+}
+
+fn ask(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<OpenedAdapter> {
+    let name = &link.adapter;
+    let source = match name {
+        Adapter::Memory => bail!("the engine memory has no storage adapter"),
+        Adapter::Fjall => AdapterSource::Builtin("fjall"),
+        Adapter::Rocksdb => AdapterSource::Builtin("rocksdb"),
+        Adapter::Compress => AdapterSource::Builtin("compress"),
+        Adapter::Encrypt => AdapterSource::Builtin("encrypt"),
+        Adapter::Bitcask => AdapterSource::Builtin("bitcask"),
+        Adapter::Component(path) => AdapterSource::Path(path.clone()),
+    };
+    let mut config = AdapterConfig {
+        options: link.options.clone().into_iter().collect(),
+        secrets: Vec::new(),
+        memory_budget: storage.memory_bytes,
+    };
+    for (secret, path) in &link.secrets {
+        let bytes = read_key(path)
+            .with_context(|| format!("can't read the secret `{secret}` of the storage adapter {name}"))?;
+        config.secrets.push((secret.clone(), bytes.to_vec()));
+    }
+    sandbox.adapter(&source, &config).with_context(|| format!("can't start the storage adapter {name}"))
+}
+
+/// What a second engine is opened with. It gets what the values have become in front of the first one.
+fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
+    let opened = ask(sandbox, link, storage)?;
+    let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
+        format!("storage.shadow needs an adapter that only selects an engine, and {} does not", link.adapter)
+    })?;
+    Ok(Box::new(ShadowOptions { engine, ..ShadowOptions::default() }))
+}
+
+/// The engines of the sandbox that a config names, and the one that is part of every binary.
+///
+/// # Errors
+/// When one of them can't be loaded.
+pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components> {
+    let storage = &config.storage;
+    let links = storage.adapter.0.iter().chain(&storage.earlier).chain(&storage.shadow);
+    let uploaded = links.filter(|link| matches!(link.adapter, Adapter::Component(_)));
+    let mut engines = Components::default();
+    for link in uploaded.chain([&Adapter::Bitcask.into()]) {
+        engines.0.extend(ask(sandbox, link, storage)?.engine.map(|engine| engine as Arc<dyn StartEngine>));
+    }
+    Ok(engines)
+}
+
+/// Adapters that read what lies in the directory in these forms, beside those of the chain.
+fn earlier(
+    sandbox: &Sandbox,
+    storage: &Storage,
+    forms: &[String],
+    chain: &[Arc<ValueAdapter>],
+) -> anyhow::Result<Vec<Arc<dyn Adapt>>> {
+    let mut earlier: Vec<Arc<dyn Adapt>> = Vec::new();
+    for link in &storage.earlier {
+        let OpenedAdapter { values, engine, .. } = ask(sandbox, link, storage)?;
+        if engine.is_some() {
+            // See `engines`.
+            continue;
+        }
+        let values = values.with_context(|| {
+            format!(
+                "the storage adapter {} does not change values; remove it from storage.previous_adapters",
+                link.adapter
+            )
+        })?;
+        earlier.push(values);
+    }
+    for form in forms {
+        let is_known = chain.iter().any(|a| a.form() == *form) || earlier.iter().any(|a| a.form() == *form);
+        // It needs no secrets, so nobody has to name it.
+        if !is_known && form.starts_with("compress ") {
+            let opened = ask(sandbox, &Adapter::Compress.into(), storage)?;
+            earlier.extend(opened.values.map(|values| values as Arc<dyn Adapt>));
+        }
+    }
+    Ok(earlier)
+}
+
+/// The engine that an adapter names, or that it is.
+///
+/// # Errors
+/// When the adapter's plan names an engine that this binary lacks.
+pub fn engine_of(defaults: Options, opened: &OpenedAdapter) -> anyhow::Result<Option<Options>> {
+    let Some(engine) = &opened.engine else {
+        return opened.plan.as_ref().map(|plan| planned(defaults, plan)).transpose();
+    };
+    let components = Components(vec![Arc::clone(engine) as Arc<dyn StartEngine>]);
+    let engine = Engine::component(engine.name()).map_err(anyhow::Error::msg)?;
+    Ok(Some(Options { engine, components, ..defaults }))
+}
+
+/// The plan's choices over the config's defaults.
+fn planned(defaults: Options, plan: &StoragePlan) -> anyhow::Result<Options> {
+    let Tuning { cache_bytes, memtable_bytes, separate_values_from, compression, workers } = plan.tuning;
+    Ok(Options {
+        engine: plan
+            .engine
+            .parse()
+            .map_err(anyhow::Error::msg)
+            .context("the storage adapter selects an unknown engine")?,
+        cache_bytes,
+        memtable_bytes,
+        value_separation_bytes: separate_values_from.unwrap_or(0),
+        compression: compression == Compression::Lz4,
+        workers,
+        ..defaults
+    })
+}

@@ -1,0 +1,50 @@
+//! `node.memory_bytes_max`, and the settings that it lowers.
+
+use super::Config;
+use super::complaint::Complaint;
+use crate::os::memory::{Budget, LIMIT_BYTES_MIN, Machine};
+
+/// A batch is in memory several times on its way through a node, beside all else.
+const BATCHES_IN_LIMIT: u64 = 16;
+
+impl Config {
+    /// The memory of each part of a node with these settings, on this machine.
+    #[must_use]
+    pub fn memory_budget(&self) -> Budget {
+        let machine = Machine::here();
+        let unlimited = Budget::unlimited(self.storage.memory_bytes, &self.limits, machine.physical_bytes);
+        match machine.limit(self.node.memory_bytes_max) {
+            None => unlimited,
+            Some(limit) => unlimited.within(limit, 1 + u64::from(self.storage.shadow.is_some())),
+        }
+    }
+
+    /// The settings that a node runs with on this machine: the engine and the queues are lowered to its budget.
+    #[must_use]
+    pub fn fitted(self) -> Self {
+        let budget = self.memory_budget();
+        self.fitted_to(&budget)
+    }
+
+    /// Lowers the memory of the engine and of the queues to `budget`, the result of [`Self::memory_budget`].
+    pub(crate) fn fitted_to(mut self, budget: &Budget) -> Self {
+        (self.storage.memory_bytes, self.limits) = (budget.engine, budget.limits.clone());
+        self
+    }
+
+    pub(super) fn check_memory(&self, out: &mut Vec<Complaint>) {
+        let (limit, batch) = (self.node.memory_bytes_max, self.limits.batch_bytes_max as u64);
+        let reason = match limit {
+            0 => return,
+            1..LIMIT_BYTES_MIN => {
+                format!("is {limit} bytes, the least is {LIMIT_BYTES_MIN} (256 MiB); 0 leaves it to the container")
+            }
+            _ if limit / BATCHES_IN_LIMIT < batch => format!(
+                "is {limit}, less than {BATCHES_IN_LIMIT} times limits.batch_bytes_max ({batch}); raise the first or \
+                 lower the second"
+            ),
+            _ => return,
+        };
+        out.push((&["node.memory_bytes_max", "limits.batch_bytes_max"], reason));
+    }
+}

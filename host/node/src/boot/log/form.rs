@@ -1,0 +1,67 @@
+//! How the lines of the log look.
+
+use serde_json::json;
+use std::time::Duration;
+use tracing::Level;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
+
+/// Where lines of the log itself come from.
+const TARGET: &str = "mks::boot::log";
+
+/// See [`crate::boot::config::LogFormat`]. Each line begins with its time.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Form {
+    /// `2026-12-24T18:00:00.000000Z  INFO mks::boot: the node is up node=1`
+    Text,
+    /// `{"timestamp":"2026-12-24T18:00:00.000000Z","level":"INFO","message":"the node is up","node":"1"}`
+    Json,
+}
+
+impl Form {
+    /// The line without its time: equal for two lines that say the same.
+    pub(super) fn fact(self, line: &[u8]) -> &[u8] {
+        let end = match self {
+            Self::Text => b' ',
+            Self::Json => b',',
+        };
+        line.iter().position(|byte| *byte == end).map_or(line, |at| &line[at..])
+    }
+
+    /// A new line.
+    pub(super) fn line(self, level: Level, message: &str) -> Vec<u8> {
+        let mut time = String::new();
+        // Writing to a string can't fail.
+        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+        let line = match self {
+            Self::Text => format!("{time} {level:>5} {TARGET}: {message}\n"),
+            Self::Json => {
+                let level = level.as_str();
+                format!("{}\n", json!({ "timestamp": time, "level": level, "message": message, "target": TARGET }))
+            }
+        };
+        line.into_bytes()
+    }
+
+    /// `line`, and how often it was repeated within `time`.
+    pub(super) fn repeated(self, mut line: Vec<u8>, times: u64, time: Duration) -> Vec<u8> {
+        let seconds = time.as_secs().max(1);
+        while line.last().is_some_and(u8::is_ascii_whitespace) {
+            line.pop();
+        }
+        match self {
+            Self::Text => {
+                let time = if seconds < 120 { format!("{seconds} s") } else { format!("{} min", seconds / 60) };
+                let times = if times == 1 { "once".to_owned() } else { format!("{times} times") };
+                line.extend(format!(" (repeated {times} in the last {time})\n").into_bytes());
+            }
+            Self::Json => {
+                if line.last() == Some(&b'}') {
+                    line.pop();
+                }
+                line.extend(format!(",\"repeated\":{times},\"repeated_s\":{seconds}}}\n").into_bytes());
+            }
+        }
+        line
+    }
+}

@@ -1,0 +1,128 @@
+//! The log of a node: lines on stderr that never hold up the node and never end it.
+//!
+//! Each thread that logs leaves its line in the queue of a `sink`; one thread writes them. A line that repeats an
+//! earlier one is counted instead of written: see `repeats`.
+
+mod form;
+mod repeats;
+mod sink;
+
+use crate::boot::config::{self, LogFormat};
+use crate::cluster::epoch_log::OPENRAFT_DIRECTIVES;
+use form::Form;
+use sink::Sink;
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, IsTerminal as _};
+use std::os::fd::AsFd as _;
+use std::panic::{self, PanicHookInfo};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+use tracing::Level;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
+
+/// How long the end of the process waits for stderr to take the last lines.
+const LAST_LINES: Duration = Duration::from_secs(1);
+
+/// The log of this process. Dropping it writes what is left.
+#[expect(missing_debug_implementations, reason = "it has a closure")]
+pub struct Log {
+    sink: Arc<Sink>,
+    /// Changes which lines are written.
+    pub set_level: SetLevel,
+}
+
+/// Takes a value of `log.level`.
+pub type SetLevel = Arc<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
+
+/// Sends this process's log lines and panics to stderr.
+///
+/// # Errors
+/// When the level makes no sense, when the process has a log already, or when the system gives no thread.
+pub fn start(config: &config::Log) -> anyhow::Result<Log> {
+    let form = match config.format {
+        LogFormat::Text => Form::Text,
+        LogFormat::Json => Form::Json,
+    };
+    let sink = Arc::new(Sink::new(form, Box::new(Instant::now)));
+    let (filter, handle) = reload::Layer::new(filter_of(&config.level)?);
+    let (log, lines) = (Registry::default().with(filter), fmt::layer().with_writer(sink::Lines(Arc::clone(&sink))));
+    let started = match form {
+        Form::Text => log.with(lines.with_ansi(io::stderr().is_terminal())).try_init(),
+        Form::Json => log.with(lines.json().flatten_event(true)).try_init(),
+    };
+    started.map_err(|error| anyhow::anyhow!("can't start the log: {error}"))?;
+    // A descriptor of its own: a write that blocks must not hold the lock of `std::io::stderr`.
+    let stderr = io::stderr().as_fd().try_clone_to_owned()?;
+    let writer = Arc::clone(&sink);
+    thread::Builder::new().name("mks-log".into()).spawn(move || writer.write_to(stderr.into()))?;
+    let panics = Arc::clone(&sink);
+    panic::set_hook(Box::new(move |panic| panics.say(Level::ERROR, &describe(panic))));
+    Ok(Log { sink, set_level: Arc::new(move |level| Ok(handle.reload(filter_of(level)?)?)) })
+}
+
+impl Drop for Log {
+    fn drop(&mut self) {
+        if !thread::panicking() {
+            drop(panic::take_hook());
+        }
+        self.sink.close(LAST_LINES);
+    }
+}
+
+fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
+    Ok(EnvFilter::builder().parse(directives(level))?)
+}
+
+/// A plain level is about this program; the libraries below it speak up only when something is wrong.
+fn directives(level: &str) -> String {
+    if level.contains([',', '=']) {
+        return level.split(',').map(with_present_module).collect::<Vec<_>>().join(",");
+    }
+    format!("warn,{OPENRAFT_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
+}
+
+/// Top-level modules of earlier releases, by the folder that holds them today.
+const MOVED_MODULES: [(&str, &[&str]); 8] = [
+    ("os", &["clock", "priority", "memory", "lifecycle"]),
+    ("format", &["size", "keys", "fault", "warning", "cursor", "token", "items"]),
+    ("cluster", &["epoch_log", "plugins", "gossip"]),
+    ("observe", &["trace", "metrics"]),
+    ("service", &["pace", "handle", "stream", "scan", "watch", "status"]),
+    ("runtime", &["event", "peer", "disk", "pump"]),
+    ("api", &["grpc", "http"]),
+    ("boot", &["config", "adapters", "log"]),
+];
+
+/// Keeps a directive such as `mks::gossip=debug` working, which names a module by its path in an earlier release.
+fn with_present_module(directive: &str) -> String {
+    let Some(path) = directive.trim().strip_prefix("mks::") else { return directive.to_owned() };
+    let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));
+    match MOVED_MODULES.iter().find(|(_, modules)| modules.contains(&module)) {
+        Some((folder, _)) => format!("mks::{folder}::{}{rest}", module.replace("pump", "event_loop")),
+        None => directive.to_owned(),
+    }
+}
+
+/// What the default hook prints: thread, place and message, and a backtrace if `RUST_BACKTRACE` asks for one.
+fn describe(panic: &PanicHookInfo<'_>) -> String {
+    let thread = thread::current();
+    let text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured { format!("{text}\n{backtrace}") } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::directives;
+
+    #[test]
+    fn a_filter_with_the_module_paths_of_an_earlier_release_selects_the_same_code() {
+        let earlier = "info,mks::epoch_log::storage=debug,mks::pump=warn,mks::boot=trace,h2=off";
+        let present =
+            "info,mks::cluster::epoch_log::storage=debug,mks::runtime::event_loop=warn,mks::boot=trace,h2=off";
+        assert_eq!([directives(earlier), directives(present)], [present, present]);
+    }
+}

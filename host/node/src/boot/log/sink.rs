@@ -1,0 +1,339 @@
+//! The queue in front of stderr, and the thread that empties it.
+//!
+//! The reader of stderr may have ended, be paused, or have a full disk. A thread that logs only adds to the queue. When
+//! the queue is full, lines are dropped; the next line that stderr takes is followed by their number.
+
+use super::form::Form;
+use super::repeats::{Repeated, Repeats};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Write};
+use std::mem;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+/// Bytes of lines that wait for stderr at most.
+const QUEUE_BYTES_MAX: usize = 1 << 20;
+/// How long the thread sleeps at most when no line waits.
+const IDLE: Duration = Duration::from_secs(3_600);
+/// Pause before a descriptor in non-blocking mode is tried again.
+const BUSY: Duration = Duration::from_millis(10);
+
+/// See the module.
+pub(super) struct Sink {
+    form: Form,
+    clock: Box<dyn Fn() -> Instant + Send + Sync>,
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    lines: VecDeque<Vec<u8>>,
+    bytes: usize,
+    dropped: u64,
+    repeats: Repeats,
+    /// The thread has taken lines and not written all of them yet.
+    writing: bool,
+    closed: bool,
+}
+
+/// What the thread writes in one go.
+struct Batch {
+    lines: VecDeque<Vec<u8>>,
+    /// Lines that came after them and were dropped.
+    dropped: u64,
+}
+
+impl std::fmt::Debug for Sink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Sink").field("form", &self.form).finish_non_exhaustive()
+    }
+}
+
+impl Queue {
+    fn add(&mut self, line: Vec<u8>) {
+        if self.bytes + line.len() > QUEUE_BYTES_MAX {
+            self.dropped += 1;
+        } else {
+            self.bytes += line.len();
+            self.lines.push_back(line);
+        }
+    }
+
+    fn add_repeated(&mut self, form: Form, repeated: Vec<Repeated>) {
+        for Repeated { line, count, time } in repeated {
+            self.add(form.repeated(line, count, time));
+        }
+    }
+}
+
+impl Sink {
+    /// An empty queue. `clock` says what time it is; it only decides about repeated lines.
+    pub(super) fn new(form: Form, clock: Box<dyn Fn() -> Instant + Send + Sync>) -> Self {
+        Self { form, clock, queue: Mutex::default(), changed: Condvar::new() }
+    }
+
+    /// Adds a line of the log about itself, or of a panic.
+    pub(super) fn say(&self, level: Level, message: &str) {
+        self.queue().add(self.form.line(level, message));
+        self.changed.notify_all();
+    }
+
+    /// Adds a line, unless it repeats another one and `counts`.
+    fn add(&self, line: &[u8], counts: bool) {
+        let mut queue = self.queue();
+        if !counts || queue.repeats.is_news((self.clock)(), self.form.fact(line), line) {
+            queue.add(line.to_vec());
+            drop(queue);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Writes lines as they come, until the log is closed.
+    pub(super) fn write_to(&self, file: File) {
+        let mut out = Out { file, torn: false };
+        while let Some(Batch { lines, mut dropped }) = self.next() {
+            let mut takes = true;
+            for line in lines {
+                takes = out.write(&line).is_ok();
+                dropped += u64::from(!takes);
+            }
+            if dropped > 0 && takes {
+                let message = format!("{dropped} log lines are missing here, because stderr was blocked");
+                if out.write(&self.form.line(Level::WARN, &message)).is_ok() {
+                    dropped = 0;
+                }
+            }
+            self.queue().dropped += dropped;
+        }
+    }
+
+    /// Waits until there are lines. `None`: the log is closed, and all of them are written.
+    fn next(&self) -> Option<Batch> {
+        let mut queue = self.queue();
+        queue.writing = false;
+        self.changed.notify_all();
+        loop {
+            let now = (self.clock)();
+            let due = queue.repeats.take_due(now);
+            queue.add_repeated(self.form, due);
+            if !queue.lines.is_empty() {
+                queue.writing = true;
+                queue.bytes = 0;
+                return Some(Batch { lines: mem::take(&mut queue.lines), dropped: mem::take(&mut queue.dropped) });
+            }
+            if queue.closed {
+                return None;
+            }
+            let wait = queue.repeats.next_due().map_or(IDLE, |due| due.saturating_duration_since(now));
+            queue = self.changed.wait_timeout(queue, wait).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Lets the thread write what is left, and waits for that, but not longer than `patience`.
+    pub(super) fn close(&self, patience: Duration) {
+        let mut queue = self.queue();
+        let repeated = queue.repeats.take_all((self.clock)());
+        queue.add_repeated(self.form, repeated);
+        queue.closed = true;
+        self.changed.notify_all();
+        let is_left = |queue: &mut Queue| queue.writing || !queue.lines.is_empty();
+        drop(self.changed.wait_timeout_while(queue, patience, is_left));
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Where the lines go.
+struct Out {
+    file: File,
+    /// The last write ended within a line.
+    torn: bool,
+}
+
+impl Out {
+    fn write(&mut self, line: &[u8]) -> io::Result<()> {
+        if self.torn {
+            self.write_all(b"\n")?;
+            self.torn = false;
+        }
+        self.write_all(line)
+    }
+
+    fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            match self.file.write(bytes) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => {
+                    bytes = &bytes[written..];
+                    self.torn = !bytes.is_empty();
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // Another process has set the descriptor that both share to non-blocking mode.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(BUSY),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives the subscriber a writer for each line.
+#[derive(Debug)]
+pub(super) struct Lines(pub(super) Arc<Sink>);
+
+/// Takes one line.
+#[derive(Debug)]
+pub(super) struct Line<'a> {
+    sink: &'a Sink,
+    counts: bool,
+}
+
+impl<'a> MakeWriter<'a> for Lines {
+    type Writer = Line<'a>;
+
+    fn make_writer(&'a self) -> Line<'a> {
+        Line { sink: &self.0, counts: false }
+    }
+
+    /// Operators who ask for `debug` or `trace` want each line.
+    fn make_writer_for(&'a self, about: &Metadata<'_>) -> Line<'a> {
+        Line { sink: &self.0, counts: *about.level() <= Level::INFO }
+    }
+}
+
+impl Write for Line<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.sink.add(line, self.counts);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead as _, BufReader, Read as _, pipe};
+    use std::os::fd::OwnedFd;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+    use std::thread;
+
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    fn running(form: Form) -> (Arc<Sink>, BufReader<io::PipeReader>, thread::JoinHandle<()>) {
+        let (reader, writer) = pipe().unwrap();
+        let sink = Arc::new(Sink::new(form, Box::new(Instant::now)));
+        let thread = thread::spawn({
+            let sink = Arc::clone(&sink);
+            move || sink.write_to(OwnedFd::from(writer).into())
+        });
+        (sink, BufReader::new(reader), thread)
+    }
+
+    /// The subscriber of a node over `sink`, for what `work` logs.
+    fn logged(sink: &Arc<Sink>, work: impl FnOnce()) {
+        let log = tracing_subscriber::fmt().with_writer(Lines(Arc::clone(sink)));
+        let log = log.with_ansi(false).with_max_level(Level::DEBUG);
+        match sink.form {
+            Form::Text => tracing::subscriber::with_default(log.finish(), work),
+            Form::Json => tracing::subscriber::with_default(log.json().flatten_event(true).finish(), work),
+        }
+    }
+
+    /// A day in which another node is down, as the leader of the epoch log sees it.
+    fn day_with_a_dead_node(form: Form) -> Vec<String> {
+        let (start, milliseconds) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+        let clock = Arc::clone(&milliseconds);
+        let sink = Sink::new(form, Box::new(move || start + Duration::from_millis(clock.load(Relaxed))));
+        let (sink, mut lines) = (Arc::new(sink), Vec::new());
+        logged(&sink, || {
+            for call in 0..3 * 86_400_u64 {
+                milliseconds.store(call * 1_000 / 3, Relaxed);
+                tracing::error!(target: "openraft::replication", error = "connection refused", "RPCError");
+                if call % 1_000 == 0 {
+                    tracing::debug!("a detail that was asked for");
+                    let written = sink.next().unwrap().lines;
+                    lines.extend(written.into_iter().map(|line| String::from_utf8(line).unwrap()));
+                }
+            }
+        });
+        lines
+    }
+
+    #[test]
+    fn a_dead_node_costs_its_leader_a_few_lines_an_hour() {
+        let lines = day_with_a_dead_node(Form::Text);
+        let (details, rest): (Vec<_>, Vec<_>) = lines.iter().partition(|line| line.contains("a detail"));
+        assert_eq!(details.len(), 3 * 86_400 / 1_000 + 1);
+        let bytes: usize = rest.into_iter().map(String::len).sum();
+        assert!(bytes < 30_000, "{bytes} bytes");
+        assert!(
+            lines[0].ends_with("ERROR openraft::replication: RPCError error=\"connection refused\"\n"),
+            "{}",
+            lines[0]
+        );
+        assert!(lines.iter().any(|line| line.contains("(repeated 2000 times in the last 11 min)")), "{lines:#?}");
+    }
+
+    #[test]
+    fn counts_of_repeated_lines_are_json_where_lines_are() {
+        let lines = day_with_a_dead_node(Form::Json);
+        let parsed = lines.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        let repeated: Vec<_> = parsed.filter(|line| line["repeated"].is_u64()).collect();
+        assert!(repeated.len() > 100, "{repeated:?}");
+        assert!(repeated.iter().all(|line| line["message"] == "RPCError" && line["timestamp"].is_string()));
+    }
+
+    #[test]
+    fn a_paused_reader_holds_up_no_thread_and_learns_what_it_missed() {
+        let (sink, mut reader, thread) = running(Form::Text);
+        let line = |number: usize| format!("{number} {}\n", "x".repeat(1_000)).into_bytes();
+        let all = 4 * QUEUE_BYTES_MAX / 1_000;
+        // Returns although nothing is read.
+        (0..all).for_each(|number| sink.add(&line(number), false));
+        let (mut read, mut missing, mut text) = (0, 0, String::new());
+        while read + missing < all {
+            text.clear();
+            reader.read_line(&mut text).unwrap();
+            let note = text.split_once("mks::boot::log: ").and_then(|(_, note)| note.split(' ').next());
+            missing += note.map_or(0, |number| number.parse::<usize>().unwrap());
+            read += usize::from(note.is_none());
+        }
+        assert!(read + missing == all && missing > 0, "{read} read, {missing} missing");
+        sink.say(Level::ERROR, "the last words");
+        sink.close(PATIENCE);
+        thread.join().unwrap();
+        text.clear();
+        reader.read_to_string(&mut text).unwrap();
+        assert!(text.ends_with("ERROR mks::boot::log: the last words\n"), "{text}");
+    }
+
+    #[test]
+    fn a_reader_that_is_gone_ends_nothing() {
+        let (sink, reader, thread) = running(Form::Json);
+        drop(reader);
+        logged(&sink, || (0..10).for_each(|number| tracing::info!(number, "no reader gets this")));
+        sink.close(PATIENCE);
+        thread.join().unwrap();
+        assert_eq!(sink.queue().dropped, 10);
+    }
+
+    #[test]
+    fn the_end_waits_for_a_paused_reader_only_briefly() {
+        let (sink, reader, _thread) = running(Form::Text);
+        (0..QUEUE_BYTES_MAX / 100).for_each(|number| sink.add(format!("{number:0>99}\n").as_bytes(), false));
+        let begun = Instant::now();
+        sink.close(Duration::from_millis(50));
+        assert!(begun.elapsed() < PATIENCE);
+        drop(reader);
+    }
+}

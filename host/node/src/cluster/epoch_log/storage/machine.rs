@@ -1,0 +1,257 @@
+//! The state machine: [`State`] after each entry, and snapshots of it.
+
+use super::{Failure, LogId, Membership, RaftEntry, SnapshotMeta, TypeConfig, blocking, failure};
+use crate::cluster::epoch_log::codec::{decode, decode_state, encode, encode_state, level_of};
+use bytes::Bytes;
+use mks_logic::cluster::{Applied, Refusal, State};
+use mks_logic::port::{Change, Durability, Store, StoreError, Table};
+use openraft::storage::RaftStateMachine;
+use openraft::{BasicNode, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use serde::{Deserialize, Serialize};
+use std::io::Cursor;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+const IMAGE: &[u8] = b"m";
+const SNAPSHOT: &[u8] = b"s";
+
+/// The state machine in [`Table::Log`]. Cheap to clone; clones share the state.
+#[derive(Clone)]
+pub struct Machine {
+    store: Arc<dyn Store>,
+    image: Arc<Mutex<Image>>,
+    /// The last entry that the stored snapshot covers. Locked while a snapshot is stored.
+    snapshot: Arc<Mutex<Option<LogId>>>,
+    published: Arc<watch::Sender<Arc<State>>>,
+}
+
+/// The state and how far the log is applied in it: written together, so they are never apart.
+#[derive(Clone, Debug, Default)]
+struct Image {
+    applied: Option<LogId>,
+    membership: Membership,
+    state: Arc<State>,
+}
+
+/// A snapshot as it is stored: what it covers, and the encoded [`State`].
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    meta: SnapshotMeta,
+    data: Vec<u8>,
+}
+
+impl std::fmt::Debug for Machine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Machine").field("applied", &self.image().applied).finish_non_exhaustive()
+    }
+}
+
+/// The level of the cluster as a data directory knows it. A release that does not support it must not open the state.
+///
+/// # Errors
+/// When the store can't read, or holds something else.
+pub(in crate::cluster::epoch_log) fn stored_level(store: &dyn Store) -> Result<u32, StoreError> {
+    let image = store.get(Table::Log, IMAGE)?;
+    Ok(image.map_or(Ok(0), |image| level_of(&image))?)
+}
+
+impl Machine {
+    /// Opens the state machine at what the disk holds.
+    ///
+    /// # Errors
+    /// When the store can't read, or holds something else.
+    pub async fn open(store: Arc<dyn Store>) -> Result<Self, StoreError> {
+        type Parts = (Option<LogId>, Membership, State);
+        let (stored, snapshot): (Option<Parts>, _) = blocking(&store, |store| {
+            let bytes = store.get(Table::Log, IMAGE)?;
+            Ok((bytes.map(|bytes| decode_state(&bytes)).transpose()?, current(store)?))
+        })
+        .await?;
+        let (applied, membership, state) = stored.unwrap_or_default();
+        let image = Image { applied, membership, state: Arc::new(state) };
+        let published = watch::Sender::new(Arc::clone(&image.state));
+        let snapshot = Arc::new(Mutex::new(snapshot.and_then(|snapshot| snapshot.meta.last_log_id)));
+        Ok(Self { store, image: Arc::new(Mutex::new(image)), snapshot, published: Arc::new(published) })
+    }
+
+    /// The latest state, now and whenever it changes.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<Arc<State>> {
+        self.published.subscribe()
+    }
+
+    fn image(&self) -> Image {
+        self.image.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Applies entries one after the other. It blocks, and takes milliseconds where there are thousands of partitions.
+    fn step(&self, entries: Vec<RaftEntry>) -> Result<Vec<Result<Applied, Refusal>>, StoreError> {
+        let mut image = self.image();
+        let revision = image.state.access.revision;
+        let mut answers = Vec::with_capacity(entries.len());
+        for entry in entries {
+            image.applied = Some(entry.log_id);
+            answers.push(match entry.payload {
+                EntryPayload::Blank => Ok(Applied::Done),
+                EntryPayload::Normal(entry) => Arc::make_mut(&mut image.state).apply(&entry),
+                EntryPayload::Membership(membership) => {
+                    image.membership = Membership::new(Some(entry.log_id), membership);
+                    Ok(Applied::Done)
+                }
+            });
+        }
+        // A power cut must not bring back a right that this node has already refused.
+        let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
+        self.put(image, None, durability)?;
+        Ok(answers)
+    }
+
+    /// Stores an image, and only then shows it to anybody. It blocks.
+    fn put(&self, image: Image, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
+        let parts = (&image.applied, &image.membership, image.state.as_ref());
+        let value = encode_state(image.state.level, &parts)?.into();
+        let mut batch = vec![Change::Put { table: Table::Log, key: Bytes::from_static(IMAGE), value }];
+        batch.extend(snapshot);
+        self.store.apply(batch, durability)?;
+        let state = Arc::clone(&image.state);
+        *self.image.lock().unwrap_or_else(PoisonError::into_inner) = image;
+        self.published.send_if_modified(|shown| {
+            let changed = *shown != state;
+            *shown = state;
+            changed
+        });
+        Ok(())
+    }
+
+    /// A snapshot of the present state.
+    fn build(&self) -> Result<Stored, StoreError> {
+        let Image { applied, membership, state } = self.image();
+        let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
+        Ok(Stored { meta, data: encode_state(state.level, state.as_ref())? })
+    }
+
+    /// Stores a snapshot that was built here, unless a newer one was installed meanwhile. It blocks.
+    fn keep(&self, built: &Stored) -> Result<(), StoreError> {
+        let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        if *snapshot > built.meta.last_log_id {
+            return Ok(());
+        }
+        self.store.apply(vec![snapshot_change(built)?], Durability::Sync)?;
+        *snapshot = built.meta.last_log_id;
+        Ok(())
+    }
+
+    /// Takes over what a snapshot holds. It blocks.
+    fn install(&self, stored: Stored) -> Result<(), StoreError> {
+        let state: State = decode_state(&stored.data)?;
+        let change = snapshot_change(&stored)?;
+        let (applied, membership) = (stored.meta.last_log_id, stored.meta.last_membership);
+        let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        self.put(Image { applied, membership, state: Arc::new(state) }, Some(change), Durability::Sync)?;
+        *snapshot = applied;
+        Ok(())
+    }
+}
+
+fn current(store: &dyn Store) -> Result<Option<Stored>, StoreError> {
+    let bytes = store.get(Table::Log, SNAPSHOT)?;
+    Ok(bytes.map(|bytes| decode("snapshot", &bytes)).transpose()?)
+}
+
+fn snapshot_change(stored: &Stored) -> Result<Change, StoreError> {
+    let value = encode("snapshot", stored)?.into();
+    Ok(Change::Put { table: Table::Log, key: Bytes::from_static(SNAPSHOT), value })
+}
+
+impl From<Stored> for Snapshot<TypeConfig> {
+    fn from(stored: Stored) -> Self {
+        Self { meta: stored.meta, snapshot: Box::new(Cursor::new(stored.data)) }
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for Machine {
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), Failure> {
+        let image = self.image();
+        Ok((image.applied, image.membership))
+    }
+
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Result<Applied, Refusal>>, Failure>
+    where
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let (machine, entries) = (self.clone(), entries.into_iter().collect());
+        let applied = blocking(&self.store, move |_| machine.step(entries)).await;
+        applied.map_err(failure(ErrorSubject::StateMachine, ErrorVerb::Write))
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, Failure> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &openraft::SnapshotMeta<u64, BasicNode>,
+        snapshot: Box<Cursor<Vec<u8>>>,
+    ) -> Result<(), Failure> {
+        let (machine, stored) = (self.clone(), Stored { meta: meta.clone(), data: snapshot.into_inner() });
+        let installed = blocking(&self.store, move |_| machine.install(stored)).await;
+        installed.map_err(failure(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>, Failure> {
+        let stored =
+            blocking(&self.store, current).await.map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Read))?;
+        Ok(stored.map(Into::into))
+    }
+}
+
+impl RaftSnapshotBuilder<TypeConfig> for Machine {
+    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, Failure> {
+        let machine = self.clone();
+        let built = blocking(&self.store, move |_| {
+            let built = machine.build()?;
+            machine.keep(&built)?;
+            Ok(built)
+        });
+        Ok(built.await.map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Write))?.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use openraft::CommittedLeaderId;
+
+    fn at(index: u64) -> Stored {
+        let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
+        let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
+        Stored { meta, data: encode_state(0, &State::default()).unwrap() }
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_was_built_does_not_replace_a_newer_one_that_was_installed() {
+        let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
+        let store = mks_store::open(&options).unwrap();
+        let machine = Machine::open(Arc::clone(&store)).await.unwrap();
+        let stored = |store: &Arc<dyn Store>| current(store.as_ref()).unwrap().map(|stored| stored.meta.snapshot_id);
+        machine.keep(&at(5)).unwrap();
+        let built = machine.build().unwrap();
+        machine.install(at(9)).unwrap();
+        machine.keep(&built).unwrap();
+        assert_eq!(stored(&store).as_deref(), Some("9"));
+
+        let machine = Machine::open(Arc::clone(&store)).await.unwrap();
+        machine.keep(&at(8)).unwrap();
+        assert_eq!(stored(&store).as_deref(), Some("9"), "also after a restart");
+        machine.keep(&at(10)).unwrap();
+        assert_eq!(stored(&store).as_deref(), Some("10"));
+    }
+}

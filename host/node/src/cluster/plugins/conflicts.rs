@@ -1,0 +1,71 @@
+//! Samples of the latest conflicts of each keyspace, for the dashboard.
+//!
+//! The logic reports conflicts only for keyspaces with a shadow. So when a sample is due, the resolver of a keyspace is
+//! set as its own shadow for one commit or read. Between two samples, conflicts cost nothing more.
+
+use crate::os::clock::wall_ms;
+use mks_logic::cluster::{Shadow, Shadows as Settings};
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::port::ResolverHash;
+use mks_logic::replica::shadow::{Sample, Trial};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Time between two samples of a keyspace.
+const PERIOD: Duration = Duration::from_millis(250);
+const SAMPLES_PER_KEYSPACE: usize = 8;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct Conflicts(Mutex<BTreeMap<KeyspaceId, Latest>>);
+
+#[derive(Debug)]
+struct Latest {
+    taken: Instant,
+    samples: VecDeque<(ResolverHash, Sample)>,
+}
+
+impl Conflicts {
+    /// The samples of all keyspaces with their resolvers, the newest first.
+    #[must_use]
+    pub fn latest(&self) -> Vec<(ResolverHash, Sample)> {
+        let mut all: Vec<_> = self.lock().values().flat_map(|latest| latest.samples.iter().cloned()).collect();
+        all.sort_by_key(|(_, sample)| Reverse(sample.at_ms));
+        all
+    }
+
+    /// Adds those of these keyspaces to the settings whose next sample is due.
+    pub(super) fn ask_for(&self, settings: &mut Arc<Settings>, code: impl Iterator<Item = (KeyspaceId, ResolverHash)>) {
+        let (all, now) = (self.lock(), Instant::now());
+        for (keyspace, active) in code {
+            let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
+            if is_due && !settings.get(&keyspace).is_some_and(|shadow| shadow.runs) {
+                Arc::make_mut(settings).insert(keyspace, Shadow { active, candidate: active, runs: true });
+            }
+        }
+    }
+
+    /// Keeps the last conflict of a trial, if a sample is due.
+    pub(super) fn note(&self, trial: &Trial) {
+        let (mut all, now) = (self.lock(), Instant::now());
+        if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
+            return;
+        }
+        let Some(sample) = trial.last_conflict() else { return };
+        let latest = all.entry(trial.keyspace).or_insert_with(|| Latest { taken: now, samples: VecDeque::new() });
+        latest.taken = now;
+        latest.samples.push_front((trial.shadow.active, Sample { at_ms: wall_ms(), ..sample }));
+        latest.samples.truncate(SAMPLES_PER_KEYSPACE);
+    }
+
+    /// Forgets dropped keyspaces.
+    pub(super) fn retain(&self, exists: impl Fn(&KeyspaceId) -> bool) {
+        self.lock().retain(|keyspace, _| exists(keyspace));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyspaceId, Latest>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

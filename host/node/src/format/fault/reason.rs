@@ -1,0 +1,302 @@
+//! The kinds of errors: one table for gRPC, HTTP and `docs/errors.md`.
+
+use hyper::StatusCode;
+use mks_logic::port::TypeError;
+use mks_logic::protocol::error::OpError;
+use tonic::Code;
+
+/// Whether a client may send a request again after an error.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Retry {
+    /// The same request fails again until the client or an operator changes something.
+    No,
+    /// Nothing was done. The same request may succeed after a moment, or through another node at once.
+    Yes,
+    /// Nothing was done. Another node may be able to do it.
+    Elsewhere,
+    /// A write may have happened. With the same request id it counts once.
+    SameId,
+    /// The change may still happen.
+    Look,
+}
+
+impl Retry {
+    /// As `docs/errors.md` has it.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::No => "no",
+            Self::Yes => "yes",
+            Self::Elsewhere => "other node",
+            Self::SameId => "same id",
+            Self::Look => "look first",
+        }
+    }
+}
+
+macro_rules! reasons {
+    ($(
+        #[doc = $meaning:literal]
+        $name:ident = $word:literal, $code:ident, $status:ident, $retry:ident, $remedy:literal $(, from($error:pat))?;
+    )+) => {
+        /// A closed set of reasons. Programs depend on the words, codes and statuses: none of them may change.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Reason {
+            $(#[doc = $meaning] $name,)+
+        }
+
+        impl Reason {
+            /// All of them, in the order of the table.
+            pub const ALL: &[Self] = &[$(Self::$name),+];
+
+            /// The stable word for programs.
+            #[must_use]
+            pub const fn word(self) -> &'static str {
+                match self { $(Self::$name => $word,)+ }
+            }
+
+            /// The canonical gRPC code.
+            #[must_use]
+            pub const fn code(self) -> Code {
+                match self { $(Self::$name => Code::$code,)+ }
+            }
+
+            /// The status of HTTP.
+            #[must_use]
+            pub const fn status(self) -> StatusCode {
+                match self { $(Self::$name => StatusCode::$status,)+ }
+            }
+
+            /// Whether the request may be sent again.
+            #[must_use]
+            pub const fn retry(self) -> Retry {
+                match self { $(Self::$name => Retry::$retry,)+ }
+            }
+
+            /// What it means.
+            #[must_use]
+            pub const fn meaning(self) -> &'static str {
+                match self { $(Self::$name => $meaning.trim_ascii(),)+ }
+            }
+
+            /// What removes the cause.
+            #[must_use]
+            pub const fn remedy(self) -> &'static str {
+                match self { $(Self::$name => $remedy,)+ }
+            }
+        }
+
+        impl From<&OpError> for Reason {
+            fn from(error: &OpError) -> Self {
+                match error { $($($error => Self::$name,)?)+ }
+            }
+        }
+    };
+}
+
+// A row: what it means; the word, the gRPC code, the status of HTTP, and whether the request may be sent again; what
+// removes the cause; and the errors of operations that have this reason.
+//
+// Codes follow three rules. UNAVAILABLE: nothing was done, as clients and proxies repeat such calls by themselves.
+// DEADLINE_EXCEEDED: a write may have happened. NOT_FOUND: never for a mistyped keyspace, which would look like an
+// absent key.
+reasons! {
+    /// The key is absent. This is an answer, not a fault.
+    NotFound = "NOT_FOUND", NotFound, NOT_FOUND, No,
+        "None is needed.";
+    /// The request contradicts itself or the keyspace.
+    Invalid = "INVALID", InvalidArgument, BAD_REQUEST, No,
+        "Correct what the message names.", from(OpError::Invalid(_));
+    /// A key, value, batch or message is above its limit.
+    TooLarge = "TOO_LARGE", ResourceExhausted, PAYLOAD_TOO_LARGE, No,
+        "Send less at once, or raise the limit on all nodes.", from(OpError::TooLarge { .. });
+    /// No keyspace has that name.
+    UnknownKeyspace = "UNKNOWN_KEYSPACE", FailedPrecondition, NOT_FOUND, No,
+        "Correct the name, or create the keyspace.", from(OpError::UnknownKeyspace(_));
+    /// Too few owners of the key answered in time.
+    Timeout = "TIMEOUT", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
+        "Start the owners that are down.",
+        from(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession);
+    /// Too many owners of the key refused.
+    QuorumLost = "QUORUM_LOST", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
+        "Remove the cause that the message names.", from(OpError::QuorumLost { .. });
+    /// This node reaches no owner of the key.
+    NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
+        "If all nodes say so, start the owners.", from(OpError::NoOwner);
+    /// The node has too much to do, holds too many answers that clients have not read, or stops.
+    Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
+        "Send fewer requests at once, and read the answers.", from(OpError::Busy { .. });
+    /// The cluster waits for its first nodes.
+    Forming = "FORMING", Unavailable, SERVICE_UNAVAILABLE, Yes,
+        "Start the other nodes.", from(OpError::Forming { .. });
+    /// The node has just started and can't write yet.
+    NotAdmitted = "NOT_ADMITTED", Unavailable, SERVICE_UNAVAILABLE, Yes,
+        "If it lasts, `/ready` says what the node waits for.", from(OpError::NotAdmitted);
+    /// A request with this request id is still running.
+    UnderWay = "UNDER_WAY", Aborted, CONFLICT, SameId,
+        "Send it again later to get the outcome.", from(OpError::UnderWay);
+    /// The node's clock is too far off for a write.
+    ClockOff = "CLOCK_OFF", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
+        "Correct the clock of the node (NTP).", from(OpError::ClockOff { .. });
+    /// The context is of another key or cluster, or the keyspace takes none.
+    BadContext = "BAD_CONTEXT", InvalidArgument, BAD_REQUEST, No,
+        "Send the context of a read of the same key, or none.";
+    /// A token is damaged, or belongs to another range, scan, watch or cluster.
+    BadToken = "BAD_TOKEN", InvalidArgument, BAD_REQUEST, No,
+        "Repeat the request without the token, or with the last one of the same range, scan, watch or session.";
+    /// Too many nodes run a release that does not know the request.
+    NotUpgraded = "NOT_UPGRADED", FailedPrecondition, NOT_IMPLEMENTED, No,
+        "Upgrade the nodes that the message names.", from(OpError::NotUpgraded { .. });
+    /// A delete in a causal keyspace needs the context of a read.
+    ContextNeeded = "CONTEXT_NEEDED", FailedPrecondition, PRECONDITION_REQUIRED, No,
+        "Read the key, and send the delete with the context of that answer.", from(OpError::ContextNeeded);
+    /// The key has the most siblings that a key may have.
+    TooManySiblings = "TOO_MANY_SIBLINGS", ResourceExhausted, CONFLICT, No,
+        "Read the key, and write with the context of that answer.", from(OpError::TooManySiblings { .. });
+    /// In a causal keyspace: the owner that coordinates the write can't store it.
+    OwnerRefused = "OWNER_REFUSED", Unavailable, SERVICE_UNAVAILABLE, Yes,
+        "Remove the cause that the message names.", from(OpError::NotNamed { .. });
+    /// The data type of the keyspace refuses the operation or the question.
+    OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
+        "Correct what the message names.", from(OpError::Type { error: TypeError::Refused(_) });
+    /// The data type of the keyspace failed, took too long, or is not on this node. Nothing was written.
+    DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
+        "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
+        from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoRoom(_) | TypeError::Failed(_) });
+    /// A keyspace of that name exists, or a plugin of that name and version with other content.
+    Exists = "EXISTS", AlreadyExists, CONFLICT, No,
+        "Choose another name, or a new version of the plugin.";
+    /// A keyspace of that name was dropped, and some members have not applied the drop.
+    NameHeld = "NAME_HELD", FailedPrecondition, CONFLICT, No,
+        "Start the members that the message names, or choose another name.";
+    /// No resolver, or no data type, has that name.
+    UnknownResolver = "UNKNOWN_RESOLVER", FailedPrecondition, NOT_FOUND, No,
+        "Correct the name, or install the plugin.";
+    /// No majority of the voters is up, so the configuration can't change.
+    NoLeader = "NO_LEADER", Unavailable, SERVICE_UNAVAILABLE, Yes,
+        "Start the nodes that are down.";
+    /// The change was not confirmed in time.
+    Unconfirmed = "UNCONFIRMED", DeadlineExceeded, GATEWAY_TIMEOUT, Look,
+        "`mks epoch` shows whether it has happened.";
+    /// No member has that id.
+    UnknownNode = "UNKNOWN_NODE", NotFound, NOT_FOUND, No,
+        "`mks node list` shows the ids.";
+    /// The configuration has changed since the plan was made.
+    StalePlan = "STALE_PLAN", Aborted, CONFLICT, No,
+        "Make a new plan.";
+    /// The node is joining, up, leaving or dead, and the change does not fit that.
+    Standing = "STANDING", FailedPrecondition, CONFLICT, No,
+        "`mks node list` shows the state of each node.";
+    /// A node that was declared dead answers gossip.
+    NodeAlive = "NODE_ALIVE", FailedPrecondition, CONFLICT, No,
+        "Remove it with `mks node leave`, which first moves its data.";
+    /// No plugin has that name.
+    UnknownPlugin = "UNKNOWN_PLUGIN", NotFound, NOT_FOUND, No,
+        "`mks plugin list` shows the names.";
+    /// The uploaded file is not a plugin that nodes take.
+    BadPlugin = "BAD_PLUGIN", InvalidArgument, BAD_REQUEST, No,
+        "Correct what `mks plugin check` finds.";
+    /// The plugin breaks a law, so that owners would not agree.
+    Lawless = "LAWLESS", InvalidArgument, BAD_REQUEST, No,
+        "Correct what `mks plugin check` finds.";
+    /// A keyspace uses the plugin.
+    PluginUsed = "PLUGIN_USED", FailedPrecondition, CONFLICT, No,
+        "Alter the keyspace to another plugin first.";
+    /// Some members do not have the plugin yet.
+    NotArmed = "NOT_ARMED", FailedPrecondition, CONFLICT, No,
+        "Wait until `mks plugin list` shows it on all members.";
+    /// The other version of the data type can't read stored values of the keyspace. Nothing was changed.
+    UnreadableValues = "UNREADABLE_VALUES", FailedPrecondition, CONFLICT, No,
+        "Let the new version read the values of the old one, or create a new keyspace for it.";
+    /// The plugin of the keyspace failed too often and is stopped. Nothing was written.
+    Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
+        "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
+        from(OpError::Type { error: TypeError::Quarantined(_) });
+    /// The port takes this request only over TLS.
+    TlsRequired = "TLS_REQUIRED", Unauthenticated, BAD_REQUEST, No,
+        "Use `https://`, or give the client the CA certificate.";
+    /// The credential is missing, wrong, expired or revoked.
+    Unauthenticated = "UNAUTHENTICATED", Unauthenticated, UNAUTHORIZED, No,
+        "Run `mks login`, or use a valid token or certificate.";
+    /// The user lacks the right. This is also the answer if the keyspace does not exist.
+    Forbidden = "FORBIDDEN", PermissionDenied, FORBIDDEN, No,
+        "`mks whoami` shows the grants; `mks role grant` adds one.";
+    /// The user is above a rate limit of this node, or has failed to log in too often.
+    RateLimited = "RATE_LIMITED", ResourceExhausted, TOO_MANY_REQUESTS, Yes,
+        "Send less, or raise the limit with `mks user alter`.";
+    /// A bug, here or in another node, or a disk that did not take a plugin.
+    Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, Look,
+        "Look at the log of the node.";
+}
+
+impl Reason {
+    /// True when the client's input is at fault, so that a counter goes up.
+    #[must_use]
+    pub const fn blames_input(self) -> bool {
+        matches!(self.status().as_u16(), 400 | 404 | 413) && !matches!(self, Self::NotFound)
+    }
+
+    /// True when the same request may succeed a moment later, through the same node.
+    #[must_use]
+    pub const fn passes(self) -> bool {
+        matches!(self.retry(), Retry::Yes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The name of a code as gRPC's own pages have it.
+    fn canonical(code: Code) -> String {
+        let name = format!("{code:?}");
+        name.chars().enumerate().fold(String::new(), |mut all, (i, letter)| {
+            if i > 0 && letter.is_ascii_uppercase() {
+                all.push('_');
+            }
+            all.push(letter.to_ascii_uppercase());
+            all
+        })
+    }
+
+    #[test]
+    fn clients_repeat_unavailable_calls_only_where_nothing_was_done() {
+        for reason in Reason::ALL {
+            let untouched = matches!(reason.retry(), Retry::Yes | Retry::Elsewhere);
+            match reason.code() {
+                Code::Unavailable => assert!(untouched, "{reason:?}"),
+                Code::DeadlineExceeded => assert!(!untouched, "{reason:?}"),
+                _ => {}
+            }
+        }
+    }
+
+    #[test]
+    fn the_contract_names_every_reason() {
+        let contract = include_str!("../../../../../proto/mks/v1/kv.proto");
+        for reason in Reason::ALL {
+            assert!(contract.contains(&format!("//   {} ", reason.word())), "kv.proto does not name {}", reason.word());
+        }
+    }
+
+    #[test]
+    fn the_page_of_errors_has_the_rows_of_the_table() {
+        let page = include_str!("../../../../../docs/errors.md");
+        let section = page.split("\n## Reasons\n").nth(1).expect("the page has a section for reasons");
+        let first_table = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| !line.is_empty());
+        let mut written: Vec<&str> = first_table.skip(2).collect();
+        let mut rows: Vec<String> = Reason::ALL.iter().map(|reason| row(*reason)).collect();
+        written.sort_unstable();
+        rows.sort_unstable();
+        for row in &rows {
+            assert!(written.contains(&&**row), "docs/errors.md lacks this line:\n{row}");
+        }
+        assert_eq!(written, rows, "docs/errors.md has lines that are not in the table");
+    }
+
+    fn row(reason: Reason) -> String {
+        let (word, code, status) = (reason.word(), canonical(reason.code()), reason.status().as_u16());
+        let (retry, meaning, remedy) = (reason.retry().word(), reason.meaning(), reason.remedy());
+        format!("| `{word}` | {code} | {status} | {retry} | {meaning} | {remedy} |")
+    }
+}

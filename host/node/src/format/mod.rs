@@ -1,0 +1,9 @@
+//! The forms that clients and operators see: sizes, errors, warnings, signed tokens and JSON items.
+
+pub mod size;
+pub mod keys;
+pub mod fault;
+pub mod warning;
+pub mod cursor;
+pub mod token;
+pub mod items;

@@ -1,0 +1,301 @@
+//! Context tokens: what a reader has seen of one key, in a form that clients keep and give back and can't make.
+//!
+//! ```text
+//! 1 | context, as `mks_logic::model::context` writes it | BLAKE3 tag 32
+//! ```
+//!
+//! The tag is over the version, the cluster, the keyspace, the key and the context, under a key that is derived from
+//! the cluster key. A context that nobody gave could name writes that are still to come, and they would vanish; so a
+//! token that was changed, made up, or given for another key or by another cluster is an error, never a context.
+//!
+//! Session tokens are `1 | session | tag 4` (see [`Session`]). Their timestamps raise those of writes,
+//! so they have a tag too.
+
+use crate::format::cursor;
+use crate::format::keys::ClusterKeys;
+use bytes::{BufMut, Bytes};
+use mks_logic::cluster::State;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::Key;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::operation::{OperationKind, Target};
+use mks_logic::protocol::page::Span;
+use mks_logic::protocol::request::Request;
+use mks_logic::protocol::session::Session;
+use std::fmt;
+use std::sync::Arc;
+
+/// Longest token, bytes. Usual ones have less than a hundred.
+pub const TOKEN_BYTES_MAX: usize = 128 << 10;
+
+const FORMAT: u8 = 1;
+const TAG: usize = blake3::OUT_LEN;
+const SESSION_TAG: usize = 4;
+
+/// Separates tokens from every other use of the cluster key.
+const KEY_CONTEXT: &str = "my-key-store 2026-11 causal context tokens, format 1";
+const SESSION_KEY_CONTEXT: &str = "my-key-store 2026-12 session tokens, format 1";
+
+/// Why bytes are no token of ours.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BadToken {
+    /// Longer than [`TOKEN_BYTES_MAX`].
+    #[error("the context is {0} bytes, but a context has at most {TOKEN_BYTES_MAX}")]
+    TooLong(usize),
+    /// Of a later release, or no token at all.
+    #[error("the context is invalid, or from a release that this node does not know")]
+    Format,
+    /// The tag is wrong.
+    #[error("the context is not from this cluster and key, or was modified")]
+    Forged,
+}
+
+/// Seals and opens the tokens of one cluster.
+pub struct Tokens {
+    keys: ClusterKeys,
+    session_keys: ClusterKeys,
+}
+
+impl fmt::Debug for Tokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Tokens(..)")
+    }
+}
+
+impl Tokens {
+    /// All nodes share the cluster key: a token of one is good at every other.
+    #[must_use]
+    pub fn new(keys: &ClusterKeys) -> Self {
+        Self { keys: keys.derive(KEY_CONTEXT), session_keys: keys.derive(SESSION_KEY_CONTEXT) }
+    }
+
+    /// The token of a context.
+    #[must_use]
+    pub fn seal(&self, cluster: u128, key: &Key, context: &Context) -> Bytes {
+        let mut token = vec![FORMAT];
+        context.encode(&mut token);
+        let tag = Self::tag(&self.keys.own, cluster, key, &token);
+        token.put_slice(tag.as_bytes());
+        token.into()
+    }
+
+    /// The context of a token.
+    ///
+    /// # Errors
+    /// [`BadToken`]; whatever the bytes are.
+    pub fn open(&self, cluster: u128, key: &Key, token: &Bytes) -> Result<Context, BadToken> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(BadToken::TooLong(token.len()));
+        }
+        if token.first() != Some(&FORMAT) || token.len() < 1 + TAG {
+            return Err(BadToken::Format);
+        }
+        let sealed = token.slice(..token.len() - TAG);
+        let tag: [u8; TAG] = token[sealed.len()..].try_into().map_err(|_| BadToken::Format)?;
+        // In constant time: how much of a guess is right must not show.
+        if self.keys.accepted().all(|secret| Self::tag(secret, cluster, key, &sealed) != tag) {
+            return Err(BadToken::Forged);
+        }
+        Context::from_bytes(sealed.slice(1..)).map_err(|_| BadToken::Format)
+    }
+
+    /// The token of a session: 201 bytes at most.
+    #[must_use]
+    pub fn seal_session(&self, cluster: u128, session: &Session) -> Bytes {
+        Self::session_token(&self.session_keys.own, cluster, session)
+    }
+
+    fn session_token(secret: &[u8; 32], cluster: u128, session: &Session) -> Bytes {
+        let content = session.to_bytes();
+        let tag = blake3::Hasher::new_keyed(secret).update(&cluster.to_be_bytes()).update(&content).finalize();
+        [&[FORMAT], &content[..], &tag.as_bytes()[..SESSION_TAG]].concat().into()
+    }
+
+    /// The session of a token; the format byte alone begins one. `None`: this cluster did not make the token.
+    #[must_use]
+    pub fn open_session(&self, cluster: u128, token: &[u8]) -> Option<Session> {
+        if token == [FORMAT] {
+            return Some(Session::default());
+        }
+        let session = Session::from_bytes(token.get(1..token.len().checked_sub(SESSION_TAG)?)?)?;
+        self.session_keys
+            .accepted()
+            .any(|secret| Self::session_token(secret, cluster, &session) == token)
+            .then_some(session)
+    }
+
+    fn tag(secret: &[u8; 32], cluster: u128, key: &Key, sealed: &[u8]) -> blake3::Hash {
+        let mut hasher = blake3::Hasher::new_keyed(secret);
+        hasher.update(&cluster.to_be_bytes()).update(&key.keyspace.0.to_be_bytes());
+        for part in [&key.partition_key, &key.sort_key] {
+            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+        }
+        hasher.update(sealed).finalize()
+    }
+}
+
+/// Makes the tokens in the reply to one request. It is empty where the reply has none.
+#[derive(Debug, Default)]
+pub struct Seals(Option<Box<Sealing>>);
+
+#[derive(Debug)]
+struct Sealing {
+    tokens: Arc<Tokens>,
+    cluster: u128,
+    keys: Vec<Key>,
+    /// Of a page of a list: any part of the list, and whether it is a scan.
+    list: Option<(Span, bool)>,
+    session: Option<Box<Session>>,
+}
+
+impl Seals {
+    /// For the reply to this request.
+    #[must_use]
+    pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
+        // Data types have neither contexts nor session guarantees.
+        let has_token = |key: &Key| {
+            let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
+            keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())
+        };
+        let sealing = |keys, list| {
+            let (tokens, session) = (Arc::clone(tokens), request.session.clone());
+            Self(Some(Box::new(Sealing { tokens, cluster: state.cluster, keys, list, session })))
+        };
+        match request.operation.target() {
+            Target::Key(key, _) if has_token(key) => sealing(vec![key.clone()], None),
+            Target::Items(items) if items.iter().any(|item| has_token(&item.key)) => {
+                sealing(items.iter().map(|item| item.key.clone()).collect(), None)
+            }
+            Target::Key(..) | Target::Items(_) => Self::default(),
+            Target::Span(span) => {
+                sealing(Vec::new(), Some((span.clone(), request.operation.kind() == OperationKind::Scan)))
+            }
+        }
+    }
+
+    /// The session token after this reply; empty: the request had none.
+    #[must_use]
+    pub fn seal_session(&self, reply: &Reply) -> Bytes {
+        let Some(Sealing { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {
+            return Bytes::new();
+        };
+        let replies = if let Ok(Answer::Batch { replies }) = reply { replies } else { std::slice::from_ref(reply) };
+        let mut session = Session::clone(session);
+        for (key, reply) in keys.iter().zip(replies) {
+            match reply {
+                Ok(Answer::Written { written, .. }) => session.wrote(key, *written),
+                Ok(Answer::Found { latest, .. }) => session.read(key, *latest),
+                _ => {}
+            }
+        }
+        tokens.seal_session(*cluster, &session)
+    }
+
+    /// The token of what was seen of one key of a page; empty: there is none.
+    #[must_use]
+    pub fn seal_item(&self, key: &Key, context: Option<&Context>) -> Bytes {
+        let sealing = self.0.as_deref().zip(context);
+        sealing.map(|(sealing, context)| sealing.tokens.seal(sealing.cluster, key, context)).unwrap_or_default()
+    }
+
+    /// The token for the page behind this boundary; empty: there is none.
+    #[must_use]
+    pub fn seal_next(&self, rest: Option<&Bytes>) -> Bytes {
+        let list = self.0.as_deref().and_then(|sealing| Some((sealing.cluster, sealing.list.as_ref()?)));
+        let seal = |((cluster, (span, scans)), rest): ((u128, &(Span, bool)), &Bytes)| {
+            cursor::seal(cluster, (span, *scans), rest)
+        };
+        list.zip(rest).map(seal).unwrap_or_default()
+    }
+
+    /// The token of the context in the reply's part `part`, counted as the items of a batch are; empty: there is none.
+    #[must_use]
+    pub fn seal(&self, part: usize, context: Option<&Context>) -> Bytes {
+        let of = |sealing: &Sealing, context: &Context| {
+            let Sealing { tokens, cluster, keys, .. } = sealing;
+            keys.get(part).map(|key| tokens.seal(*cluster, key, context))
+        };
+        self.0.as_deref().zip(context).and_then(|(sealing, context)| of(sealing, context)).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId};
+
+    const CLUSTER: u128 = 7;
+
+    fn key() -> Key {
+        Key { keyspace: KeyspaceId(3), partition_key: "cart".into(), sort_key: "a".into() }
+    }
+
+    fn context() -> Context {
+        (5..9).map(|counter| Dot { node: NodeId(1), incarnation: Incarnation(2), counter }).collect()
+    }
+
+    /// Clients keep session tokens over upgrades.
+    #[test]
+    fn a_session_token_keeps_its_form_has_at_most_201_bytes_and_opens_only_unchanged() {
+        let (tokens, mut session) = (Tokens::new(&[1; 32].into()), Session::default());
+        let mut write = |number: u64| {
+            let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
+            session.wrote(&key, mks_logic::model::time::Hlc::from_ms(1_790_000_000_000 + number));
+            tokens.seal_session(7, &session)
+        };
+        assert_eq!(mks_proto::context_text::to_text(&write(0)), "AQAAAAAAAABsUMSgaZkSbGkhPxGV");
+        let all: Vec<Bytes> = (1..100).map(write).collect();
+        let token = all.last().unwrap();
+        assert_eq!((token.len(), tokens.open_session(7, token)), (201, Some(session)));
+        assert_eq!(tokens.open_session(8, token), None);
+        for at in 2..token.len() {
+            let mut changed = token.to_vec();
+            changed[at] ^= 1;
+            assert_eq!((tokens.open_session(7, &changed), tokens.open_session(7, &token[..at])), (None, None));
+        }
+    }
+
+    #[test]
+    fn a_token_gives_its_context_back_on_every_node_and_is_short() {
+        let token = Tokens::new(&[1; 32].into()).seal(CLUSTER, &key(), &context());
+        assert_eq!(Tokens::new(&[1; 32].into()).open(CLUSTER, &key(), &token), Ok(context()));
+        assert!(token.len() < 50, "{}", token.len());
+    }
+
+    #[test]
+    fn a_key_without_any_write_has_a_token_too() {
+        let tokens = Tokens::new(&[1; 32].into());
+        let token = tokens.seal(CLUSTER, &key(), &Context::default());
+        assert_eq!(tokens.open(CLUSTER, &key(), &token), Ok(Context::default()));
+    }
+
+    #[test]
+    fn a_token_is_good_for_its_key_and_its_cluster_alone() {
+        let tokens = Tokens::new(&[1; 32].into());
+        let token = tokens.seal(CLUSTER, &key(), &context());
+        let keys = [
+            Key { keyspace: KeyspaceId(4), ..key() },
+            Key { partition_key: "carta".into(), sort_key: Bytes::new(), ..key() },
+            Key { partition_key: "car".into(), sort_key: "ta".into(), ..key() },
+        ];
+        for other in keys {
+            assert_eq!(tokens.open(CLUSTER, &other, &token), Err(BadToken::Forged), "{other:?}");
+        }
+        assert_eq!(tokens.open(CLUSTER + 1, &key(), &token), Err(BadToken::Forged));
+        assert_eq!(Tokens::new(&[2; 32].into()).open(CLUSTER, &key(), &token), Err(BadToken::Forged));
+    }
+
+    #[test]
+    fn a_token_that_was_changed_cut_or_made_up_is_none() {
+        let tokens = Tokens::new(&[1; 32].into());
+        let token = tokens.seal(CLUSTER, &key(), &context());
+        for at in 0..token.len() {
+            let mut changed = token.to_vec();
+            changed[at] ^= 1 << (at % 8);
+            assert!(tokens.open(CLUSTER, &key(), &changed.into()).is_err(), "{at}");
+            assert!(tokens.open(CLUSTER, &key(), &token.slice(..at)).is_err(), "{at}");
+        }
+        let long = Bytes::from(vec![FORMAT; TOKEN_BYTES_MAX + 1]);
+        assert_eq!(tokens.open(CLUSTER, &key(), &long), Err(BadToken::TooLong(long.len())));
+    }
+}

@@ -1,0 +1,154 @@
+//! The kinds of warnings: one table for the admin API, `mks status`, `mks doctor`, `/metrics` and the dashboard.
+
+use mks_logic::model::id::NodeId;
+use mks_proto::v1::Severity::{self, Critical, Note, Warning as Act};
+pub use mks_proto::v1::Warning;
+
+/// What a warning is derived from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// What one node sees. A diagnosis collects it from all nodes.
+    Node,
+    /// The epoch log, which all nodes share. A diagnosis takes it from one node.
+    Cluster,
+}
+
+macro_rules! codes {
+    ($($name:ident = $word:literal, $severity:ident, $scope:ident;)*) => {
+        /// A kind of warning. `docs/operations/warnings.md` explains each.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum Code {
+            $($name,)*
+        }
+
+        impl Code {
+            /// All of them.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            const fn row(self) -> (&'static str, Severity, Scope) {
+                match self {
+                    $(Self::$name => ($word, $severity, Scope::$scope),)*
+                }
+            }
+        }
+    };
+}
+
+codes! {
+    StoreOpening = "STORE_OPENING", Act, Node;
+    NoCluster = "NO_CLUSTER", Critical, Node;
+    Forming = "FORMING", Critical, Cluster;
+    DigestsLoading = "DIGESTS_LOADING", Act, Node;
+    NotAdmitted = "NOT_ADMITTED", Critical, Node;
+    ClockUnchecked = "CLOCK_UNCHECKED", Critical, Node;
+    ClockWrong = "CLOCK_WRONG", Critical, Node;
+    Stopping = "STOPPING", Act, Node;
+    QuorumMissing = "QUORUM_MISSING", Critical, Node;
+    NoLeader = "NO_LEADER", Critical, Node;
+    NodeDown = "NODE_DOWN", Act, Node;
+    NodeNotConnected = "NODE_NOT_CONNECTED", Act, Node;
+    NoReport = "NO_REPORT", Act, Node;
+    ClockOffset = "CLOCK_OFFSET", Act, Node;
+    TimestampsAhead = "TIMESTAMPS_AHEAD", Note, Node;
+    Insecure = "INSECURE", Act, Node;
+    CertificateExpires = "CERTIFICATE_EXPIRES", Act, Node;
+    CertificateInvalid = "CERTIFICATE_INVALID", Critical, Node;
+    CaTooWide = "CA_TOO_WIDE", Act, Node;
+    FileNotLoaded = "FILE_NOT_LOADED", Act, Node;
+    PlainConnections = "PLAIN_CONNECTIONS", Act, Node;
+    AuditLinesLost = "AUDIT_LINES_LOST", Act, Node;
+    Hidden = "HIDDEN", Note, Node;
+    PluginQuarantined = "PLUGIN_QUARANTINED", Critical, Cluster;
+    PluginMissing = "PLUGIN_MISSING", Act, Node;
+    PluginRounds = "PLUGIN_ROUNDS", Act, Node;
+    PluginDrift = "PLUGIN_DRIFT", Act, Node;
+    KeyDisputed = "KEY_DISPUTED", Act, Node;
+    DiskCorrupt = "DISK_CORRUPT", Critical, Node;
+    DiskLow = "DISK_LOW", Act, Node;
+    DiskFull = "DISK_FULL", Critical, Node;
+    ShadowEngine = "SHADOW_ENGINE", Act, Node;
+    MemoryOverLimit = "MEMORY_OVER_LIMIT", Act, Node;
+    NodeNotAccepted = "NODE_NOT_ACCEPTED", Act, Cluster;
+    WeightTooSmall = "WEIGHT_TOO_SMALL", Act, Cluster;
+    Moving = "MOVING", Note, Cluster;
+    MoveFails = "MOVE_FAILS", Act, Node;
+    TombstoneGcStuck = "TOMBSTONE_GC_STUCK", Act, Cluster;
+}
+
+impl Code {
+    /// The code that users see. It never changes.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        self.row().0
+    }
+
+    /// How urgent it is.
+    #[must_use]
+    pub const fn severity(self) -> Severity {
+        self.row().1
+    }
+
+    /// The scope of a warning. One of a newer release counts as that of a node.
+    #[must_use]
+    pub fn scope_of(warning: &Warning) -> Scope {
+        Self::ALL.iter().find(|code| code.word() == warning.code).map_or(Scope::Node, |code| code.row().2)
+    }
+
+    /// A warning whose command works on any machine that reaches the cluster.
+    #[must_use]
+    pub fn warn(self, text: impl Into<String>, command: impl Into<String>) -> Warning {
+        let (code, severity) = (self.word().to_owned(), self.severity().into());
+        Warning { code, severity, text: text.into(), command: command.into(), machine: 0, steps: Vec::new() }
+    }
+
+    /// A warning whose command belongs on the machine of a node.
+    #[must_use]
+    pub fn warn_on(self, machine: NodeId, text: impl Into<String>, command: impl Into<String>) -> Warning {
+        Warning { machine: machine.0, ..self.warn(text, command) }
+    }
+}
+
+/// The command that shows the log of a node that runs under systemd.
+pub(crate) const SHOW_LOG: &str = "journalctl -u mks -n 50";
+
+/// A severity in metrics and in JSON.
+#[must_use]
+pub const fn severity_word(severity: Severity) -> &'static str {
+    match severity {
+        Note => "note",
+        Act | Severity::Unspecified => "warning",
+        Critical => "critical",
+    }
+}
+
+/// One argument of a shell command. Operators copy these commands, so a name must stay a name.
+pub(crate) fn quoted(argument: &str) -> String {
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "/._-@:".contains(character);
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        return argument.to_owned();
+    }
+    format!("'{}'", argument.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manual_lists_exactly_these_codes_with_their_severities() {
+        let page = include_str!("../../../../docs/operations/warnings.md");
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
+        let listed: Vec<_> = rows.map(|(word, rest)| (word, rest.split(' ').next().unwrap())).collect();
+        let known: Vec<_> = Code::ALL.iter().map(|code| (code.word(), severity_word(code.severity()))).collect();
+        assert_eq!(listed, known);
+    }
+
+    #[test]
+    fn a_shell_reads_a_quoted_argument_as_it_was() {
+        for argument in ["/var/lib/mks", "", "my disk", "a'b; echo $(id) `id` \"\\"] {
+            let command = format!("printf %s {}", quoted(argument));
+            let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(output.stdout, argument.as_bytes());
+        }
+    }
+}

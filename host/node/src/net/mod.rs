@@ -1,0 +1,283 @@
+//! Accepting connections: the bounds that every TCP surface needs and no server library sets by itself.
+
+#[cfg(test)]
+mod pieces;
+mod files;
+mod authority;
+mod intake;
+mod unread;
+mod outgoing;
+mod oversize;
+mod serve;
+
+pub(crate) use files::files_max;
+pub use intake::Intake;
+pub(crate) use intake::Share;
+pub(crate) use outgoing::Outgoing;
+pub(crate) use oversize::Refused;
+pub use serve::{CallLimits, serve_routes};
+pub(crate) use unread::Pool;
+pub use unread::{Held, Unread};
+
+use crate::observe::metrics::{Metrics, Surface};
+use crate::security::{Connection, Security};
+use mks_tls::{Port, Stream};
+use std::future::Future;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// How long open connections may take to finish when the node stops.
+pub const STOP_GRACE: Duration = Duration::from_secs(5);
+
+/// Pause after the operating system refused to accept, for want of file descriptors as a rule.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Connections beyond the limit that the HTTP port takes, and how long each may last. A liveness probe must get its
+/// answer also when clients hold all other connections.
+const SPARE_MAX: usize = 32;
+const SPARE_TIME: Duration = Duration::from_secs(1);
+
+/// Whether a connection is within the limit of its port.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Seat {
+    /// It may do anything.
+    Regular,
+    /// It is for health checks only.
+    Spare,
+}
+
+/// A client that sends nothing for so long after the last answer has read it, or never will.
+const LINGER_SILENCE: Duration = Duration::from_secs(5);
+/// How long a client may go on sending what the node does not want.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+
+/// Says when the node stops. Clones see the same moment.
+#[derive(Clone, Debug)]
+pub struct Stopping(watch::Receiver<bool>);
+
+impl Stopping {
+    /// The sender says `true` when the node stops.
+    #[must_use]
+    pub const fn new(receiver: watch::Receiver<bool>) -> Self {
+        Self(receiver)
+    }
+
+    /// Returns when the node stops, at once if it stops already.
+    pub async fn wait(mut self) {
+        // An error means that whoever would have said so is gone: that is stopping, too.
+        drop(self.0.wait_for(|stopping| *stopping).await);
+    }
+}
+
+/// Accepts connections until `stopping`, runs `serve` for each, and waits a bounded time for the last ones.
+///
+/// How many there may be at once follows from the files that the process may have open. Further ones are closed at
+/// once, except for a few [`Seat::Spare`].
+///
+/// Every accepted socket has `TCP_NODELAY`: a small answer that waits for the acknowledgement of the one before costs
+/// 44 ms, and no server library sets the option on a listener that it is given.
+pub async fn accept<F, Fut>(
+    listener: TcpListener,
+    surface: Surface,
+    metrics: Arc<Metrics>,
+    stopping: Stopping,
+    serve: F,
+) where
+    F: Fn(TcpStream, Seat) -> Fut,
+    Fut: Future<Output = ()> + Send + 'static,
+{
+    let connections_max = files::connections_max();
+    let (mut connections, mut spare) = (JoinSet::new(), JoinSet::new());
+    let stop = stopping.wait();
+    tokio::pin!(stop);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = &mut stop => break,
+            accepted = listener.accept() => accepted,
+            Some(_) = connections.join_next() => continue,
+        };
+        let stream = match accepted {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(surface = surface.word(), %error, "can't accept a connection; trying again shortly");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        // It fails only where the connection is gone already.
+        if stream.set_nodelay(true).is_err() {
+            continue;
+        }
+        if connections.len() >= connections_max {
+            metrics.connection_refused(surface);
+            while spare.try_join_next().is_some() {}
+            if surface == Surface::Http && spare.len() < SPARE_MAX {
+                spare.spawn(timeout(SPARE_TIME, serve(stream, Seat::Spare)));
+            }
+            continue;
+        }
+        let (open, connection) = (metrics.connection(surface), serve(stream, Seat::Regular));
+        connections.spawn(async move {
+            let _open = open;
+            connection.await;
+        });
+    }
+    drop(listener);
+    if timeout(STOP_GRACE, async { while connections.join_next().await.is_some() {} }).await.is_err() {
+        let open = connections.len();
+        tracing::info!(
+            surface = surface.word(),
+            open,
+            "closing connections that are still open after the grace period"
+        );
+    }
+}
+
+/// Sets up TLS on an accepted socket, if its client wants that. `None`: the handshake failed, or the node stops.
+pub(crate) async fn secure(
+    security: &Arc<Security>,
+    port: Port,
+    socket: TcpStream,
+    stopping: Stopping,
+) -> Option<(Stream, Arc<Connection>)> {
+    let secured = async {
+        match security.accept(port, socket).await {
+            Ok(secured) => Some(secured),
+            Err(socket) => {
+                linger(socket?.into()).await;
+                None
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        secured = secured => secured,
+        () = stopping.wait() => None,
+    }
+}
+
+/// Logs that a connection ends because of [`Unread::stalled`].
+pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
+    let (surface, client) = (surface.word(), connection.address);
+    tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
+}
+
+/// Closes a connection whose client may still be sending. Many clients read the answer only when they have sent
+/// everything; if the node closed at once, the operating system would reset the connection and drop the answer.
+///
+/// So this says that nothing more comes, and reads and drops what arrives until the client closes the connection too,
+/// sends nothing for [`LINGER_SILENCE`], or [`LINGER_MAX`] has passed.
+pub(crate) async fn linger(mut stream: Stream) {
+    if stream.shutdown().await.is_err() {
+        return;
+    }
+    let mut dropped = vec![0; 64 << 10];
+    let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
+    // Either way the connection ends here.
+    drop(timeout(LINGER_MAX, read).await);
+}
+
+/// A stream whose first bytes were read already, and whose bytes pass through `change` before anyone else reads them.
+#[derive(Debug)]
+pub(crate) struct Rewound<S, F, const N: usize> {
+    head: [u8; N],
+    given: usize,
+    stream: S,
+    change: F,
+}
+
+impl<S, F, const N: usize> Rewound<S, F, N> {
+    /// The stream as it was before `head` was read from it.
+    pub(crate) const fn new(head: [u8; N], stream: S, change: F) -> Self {
+        Self { head, given: 0, stream, change }
+    }
+}
+
+impl<S: AsyncRead + Unpin, F: FnMut(&mut [u8]) + Unpin, const N: usize> AsyncRead for Rewound<S, F, N> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Self { head, given, stream, change } = &mut *self;
+        let before = buf.filled().len();
+        if *given == N {
+            ready!(Pin::new(stream).poll_read(cx, buf))?;
+        } else {
+            let count = buf.remaining().min(N - *given);
+            buf.put_slice(&head[*given..*given + count]);
+            *given += count;
+        }
+        change(&mut buf.filled_mut()[before..]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin, F: Unpin, const N: usize> AsyncWrite for Rewound<S, F, N> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::mpsc;
+
+    #[tokio::test]
+    async fn accepted_sockets_do_not_wait_to_send() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (stop, stopping) = watch::channel(false);
+        let (seen, mut nodelay) = mpsc::unbounded_channel();
+        let server =
+            tokio::spawn(accept(listener, Surface::Grpc, Metrics::new(), Stopping::new(stopping), move |stream, _| {
+                seen.send(stream.nodelay().unwrap()).unwrap();
+                async {}
+            }));
+        let _client = TcpStream::connect(address).await.unwrap();
+        assert_eq!(nodelay.recv().await, Some(true));
+        stop.send(true).unwrap();
+        server.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_rewound_stream_gives_its_head_again_and_passes_all_bytes_on() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut stream, _) = listener.accept().await.unwrap();
+        client.write_all(b"headtail").await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut head = [0; 4];
+        stream.read_exact(&mut head).await.unwrap();
+        let mut all = Vec::new();
+        let shout = |bytes: &mut [u8]| bytes.make_ascii_uppercase();
+        Rewound::new(head, stream, shout).read_to_end(&mut all).await.unwrap();
+        assert_eq!(all, b"HEADTAIL");
+    }
+}

@@ -1,0 +1,4 @@
+//! Traces and metrics.
+
+pub mod trace;
+pub mod metrics;

@@ -1,0 +1,94 @@
+//! What all disk threads share: the store, the plugins, and the way back to the event loop.
+
+use super::scrub;
+use crate::cluster::plugins::Shadows;
+use crate::observe::metrics::Metrics;
+use crate::os::clock::NodeClock;
+use crate::runtime::event::Event;
+use mks_logic::index::digest::Digests;
+use mks_logic::index::dots::Mints;
+use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
+use mks_logic::protocol::job::{Done, Job, Outcome};
+use mks_logic::replica::{Outlines, Ports};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use tokio::sync::mpsc;
+
+/// What the threads work with.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "made of trait objects")]
+pub struct DiskParts {
+    /// The engine.
+    pub store: Arc<dyn Store>,
+    /// Settles conflicts.
+    pub resolve: Arc<dyn Resolve>,
+    /// Changes states of data types.
+    pub types: Arc<dyn DataTypes>,
+    /// Q = 2^bits.
+    pub partition_bits: u8,
+    /// Group sizes are counted here.
+    pub metrics: Arc<Metrics>,
+    /// What is remembered of the records.
+    pub outlines: Arc<dyn Outlines>,
+    /// Sums over the records.
+    pub digests: Arc<dyn Digests>,
+    /// Names for new writes of causal keyspaces.
+    pub mints: Arc<Mints>,
+    /// Who is asked about conflicts beside those who settle them, once they are settled.
+    pub shadows: Arc<Shadows>,
+    /// The clock of the logic, for the deadlines of plugin calls.
+    pub clock: Arc<NodeClock>,
+    /// Where results go.
+    pub events: mpsc::Sender<Event>,
+}
+
+impl DiskParts {
+    pub(super) fn ports(&self) -> Ports<'_> {
+        Ports {
+            store: &*self.store,
+            outlines: &*self.outlines,
+            digests: &*self.digests,
+            mints: &self.mints,
+            resolve: &*self.resolve,
+            types: &*self.types,
+            partition_bits: self.partition_bits,
+        }
+    }
+
+    /// Runs one job and reports its end. Returns false if the calling thread must stop.
+    pub(super) fn run(&self, job: Job) -> bool {
+        let scrub = if let Job::Scrub(job) = &job { Some(job.work.clone()) } else { None };
+        let done = job.run(self.ports());
+        if let (Some(work), Outcome::Scrubbed(outcome)) = (scrub, &done.outcome) {
+            scrub::log_findings(self.partition_bits, &work, outcome);
+        }
+        self.report(vec![done])
+    }
+
+    /// Sends finished jobs to the event loop, and stops the node if the store has failed permanently. Returns false if
+    /// the calling thread must stop.
+    pub(super) fn report(&self, jobs: Vec<Done>) -> bool {
+        let broken = jobs.iter().any(|done| done.outcome.store_failed()).then(|| fatal_error(&*self.store)).flatten();
+        if self.events.blocking_send(Event::Done(jobs)).is_err() {
+            return false;
+        }
+        let Some(reason) = broken else { return true };
+        drop(self.events.blocking_send(Event::StoreBroken(reason)));
+        false
+    }
+}
+
+/// The error of a store that has failed permanently.
+fn fatal_error(store: &dyn Store) -> Option<String> {
+    match store.get(Table::Meta, b"alive") {
+        Err(error @ StoreError::Fatal(_)) => Some(error.to_string()),
+        _ => None,
+    }
+}
+
+/// Adds to a counter, and returns its total each time that it doubles. A frequent event is logged only then.
+pub(super) fn total_if_doubled(counter: &AtomicU64, more: u64) -> Option<u64> {
+    let before = counter.fetch_add(more, Relaxed);
+    let total = before + more;
+    (total.checked_ilog2() > before.checked_ilog2()).then_some(total)
+}

@@ -1,0 +1,85 @@
+//! The threads that change nothing: readers for clients, the background reader, and the one that calls plugins.
+
+use super::parts::{DiskParts, total_if_doubled};
+use crate::os::priority;
+use mks_logic::protocol::job::{Done, Job, Outcome, Told};
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::Receiver;
+use std::sync::{Mutex, PoisonError};
+
+/// The most point reads that go to one reader together. Other readers get their share of a larger burst.
+pub(super) const HANDED_READS_MAX: usize = 16;
+/// The most point reads that a reader reports to the event loop together.
+const GROUP_READS_MAX: usize = 64;
+
+/// The number of records that the store failed to read since the start of the process.
+static UNREAD: AtomicU64 = AtomicU64::new(0);
+
+/// Whether a job reads a single key. Such reads are short, so a reader takes and reports them in groups.
+pub(super) const fn is_point_read(job: &Job) -> bool {
+    matches!(job, Job::Read(_))
+}
+
+/// Serves [`mks_logic::protocol::job::Queue::Read`] until the node stops.
+pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>) {
+    while let Some(mut group) = next_group(queue) {
+        if let Some(page) = group.pop_if(|job| !is_point_read(job))
+            && !parts.run(page)
+        {
+            return;
+        }
+        let done: Vec<Done> = group.into_iter().map(|job| job.run(parts.ports())).collect();
+        let failed = done.iter().filter(|done| done.outcome.store_failed()).count();
+        if let Some(failed) = total_if_doubled(&UNREAD, failed as u64) {
+            tracing::error!(failed, "records can't be read from the disk; this node does not serve them");
+        }
+        if !done.is_empty() && !parts.report(done) {
+            return;
+        }
+    }
+}
+
+/// Waits for jobs, and takes point reads up to the size of a group. Any other job ends the group.
+fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
+    let queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut group = queue.recv().ok()?;
+    while group.last().is_none_or(is_point_read)
+        && group.len() + HANDED_READS_MAX <= GROUP_READS_MAX
+        && let Ok(more) = queue.try_recv()
+    {
+        group.extend(more);
+    }
+    Some(group)
+}
+
+/// Serves [`mks_logic::protocol::job::Queue::Background`] at a lower priority until the node stops.
+pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
+    priority::step_back();
+    while queue.recv().is_ok_and(|job| parts.run(job)) {}
+}
+
+/// Serves [`mks_logic::protocol::job::Queue::Plugin`] until the node stops.
+pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
+    while queue.recv().is_ok_and(|job| call_plugin(parts, job)) {}
+}
+
+fn call_plugin(parts: &DiskParts, job: Job) -> bool {
+    let Job::Ask(call) = &job else { return parts.run(job) };
+    // Without this check, a slow plugin would answer expired requests and never catch up.
+    if parts.clock.now().mono_us >= call.until {
+        let outcome = Outcome::Told(call.too_late());
+        return parts.report(vec![job.done(outcome)]);
+    }
+    let told = call.ask(&*parts.types, &*parts.resolve);
+    if let Told::Merge(Err(error)) = &told {
+        tracing::debug!(code = ?call.code, %error, "a read-time resolver failed; the reader gets all siblings");
+    }
+    let resolver = matches!(told, Told::Merge(_)).then_some((call.key.keyspace, call.code));
+    let settings = parts.shadows.settings(resolver.into_iter());
+    let trial = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), told.clone()));
+    let goes_on = parts.report(vec![job.done(Outcome::Told(told))]);
+    if let Some((call, told)) = trial {
+        parts.shadows.offer_read(&settings, &call, &told);
+    }
+    goes_on
+}

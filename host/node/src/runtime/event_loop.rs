@@ -1,0 +1,411 @@
+//! The one loop that runs the node's logic: everything that can happen comes in here, in batches, and every effect goes
+//! out from here. Nothing in this loop waits for a disk, a socket or a lock.
+
+use crate::cluster::gossip::{AddressBook, GossipReceiver, GossipSender};
+use crate::cluster::plugins::Shadows;
+use crate::observe::metrics::Metrics;
+use crate::observe::trace::{Parent, Steps, Tracer};
+use crate::runtime::disk::{Disk, SharedDigests};
+use crate::runtime::event::Event;
+use crate::runtime::peer::{Link, LinkParts};
+use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
+use crate::service::status;
+use crate::service::view::{ChangeView, PeerView, PumpView, ScrubView};
+use arc_swap::ArcSwap;
+use mks_logic::cluster::{Entry, State};
+use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::node::{Figures, Node, ScrubFigures, SyncFigures};
+use mks_logic::port::Resolve;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::event::{Effect, Input, Ticket};
+use mks_logic::protocol::job::{Done, HintCount};
+use mks_logic::protocol::operation::OperationKind;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
+
+/// Events taken in one turn at most, so that no source starves another.
+const EVENTS_PER_TURN: usize = 64;
+/// Calls taken in one turn at most.
+const CALLS_PER_TURN: usize = 256;
+/// How often the members' addresses for gossip are looked up again.
+const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
+/// How often the pump says how it is.
+const VIEW_PERIOD: Duration = Duration::from_millis(250);
+
+const FORKED: &str = "another node has other partition owners in the same epoch, so neither serves the other: one of \
+    them has applied the epoch log wrongly. It is the one that most nodes report with this line. Stop it, and replace \
+    it by a new node with an empty data directory (`mks node replace`)";
+
+/// Why the pump ended.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Ended {
+    /// It was told to.
+    #[error("stopped")]
+    Stopped,
+    /// See [`Event::StoreBroken`].
+    #[error("{0}")]
+    StoreBroken(String),
+    /// A later opening of the same node id was granted an incarnation.
+    #[error(
+        "another process has started with node id {0} since, so this one stops: there must never be two. Give each \
+         node its own id and data directory"
+    )]
+    Fenced(NodeId),
+}
+
+/// What the pump is made of.
+#[expect(missing_debug_implementations, reason = "made of trait objects and queues")]
+pub struct PumpParts {
+    /// The logic.
+    pub node: Node,
+    /// This node.
+    pub me: NodeId,
+    /// Settles conflicts of reads.
+    pub resolve: Arc<dyn Resolve>,
+    /// The disk's threads.
+    pub disk: Disk,
+    /// Sums over the records: they are told of new keyspaces.
+    pub digests: Arc<SharedDigests>,
+    /// Candidates that shadow others: they are told whom.
+    pub shadows: Arc<Shadows>,
+    /// What links to peers share.
+    pub links: LinkParts,
+    /// Counters.
+    pub metrics: Arc<Metrics>,
+    /// `None`: nothing is traced.
+    pub tracer: Option<Tracer>,
+    /// Clients.
+    pub calls: mpsc::Receiver<Call>,
+    /// Operators who want something now.
+    pub operators: mpsc::Receiver<OperatorCall>,
+    /// The node's own threads and tasks.
+    pub events: mpsc::Receiver<Event>,
+    /// The epoch log.
+    pub states: watch::Receiver<Arc<State>>,
+    /// What the logic wants in the epoch log.
+    pub proposals: mpsc::Sender<Entry>,
+    /// Sealed datagrams out.
+    pub gossip: GossipSender,
+    /// Opened datagrams in.
+    pub datagrams: GossipReceiver,
+    /// Where surfaces look at the state.
+    pub state: Arc<ArcSwap<State>>,
+    /// Where surfaces look at the pump.
+    pub view: Arc<ArcSwap<PumpView>>,
+}
+
+/// A client that waits.
+struct Waiting {
+    waiter: Waiter,
+    /// `None` for a long poll, which metrics do not count.
+    kind: Option<OperationKind>,
+    since: Instant,
+}
+
+struct Pump {
+    parts: PumpParts,
+    effects: Vec<Effect>,
+    /// Reads that needed no disk.
+    found: VecDeque<Done>,
+    tickets: u64,
+    waiting: BTreeMap<Ticket, Waiting>,
+    links: BTreeMap<NodeId, Link>,
+    /// The level that the release of each peer supports, as its last frame said.
+    levels: BTreeMap<NodeId, u32>,
+    addresses: AddressBook,
+    /// Nodes that have other tables, and the epoch in which that was last said.
+    forked: BTreeMap<NodeId, Epoch>,
+    counted: Figures,
+    counted_sync: SyncFigures,
+    counted_scrub: ScrubFigures,
+    change: Option<ChangeView>,
+    broken: Option<Ended>,
+    traced: Option<Steps>,
+}
+
+/// Runs until `stop` says so, or until the node must not go on. Blocks nobody; finishes the disk's queues at the end.
+pub async fn run(parts: PumpParts, mut stop: watch::Receiver<bool>) -> Ended {
+    let mut pump = Pump {
+        effects: Vec::new(),
+        found: VecDeque::new(),
+        tickets: 0,
+        waiting: BTreeMap::new(),
+        links: BTreeMap::new(),
+        levels: BTreeMap::new(),
+        addresses: AddressBook::new(parts.gossip.is_ipv6(), LOOKUP_PERIOD),
+        forked: BTreeMap::new(),
+        counted: Figures::default(),
+        counted_sync: SyncFigures::default(),
+        counted_scrub: ScrubFigures::default(),
+        change: None,
+        broken: None,
+        traced: parts.tracer.clone().map(Steps::new),
+        parts,
+    };
+    let first = pump.parts.states.borrow_and_update().clone();
+    pump.cluster(first);
+    let ended = pump.turn_until(&mut stop).await;
+    let Pump { parts: PumpParts { disk, mut events, .. }, .. } = pump;
+    // The threads finish what is queued; that may take an fsync, so not on this one. They go on only as long as
+    // somebody takes what they say.
+    let listener = tokio::spawn(async move { while events.recv().await.is_some() {} });
+    drop(tokio::task::spawn_blocking(move || disk.stop()).await);
+    listener.abort();
+    ended
+}
+
+impl Pump {
+    async fn turn_until(&mut self, stop: &mut watch::Receiver<bool>) -> Ended {
+        let mut events = Vec::with_capacity(EVENTS_PER_TURN);
+        let mut calls = Vec::with_capacity(CALLS_PER_TURN);
+        let mut view = interval(VIEW_PERIOD);
+        view.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut wake = std::pin::pin!(sleep_until(Instant::now()));
+        loop {
+            self.parts.disk.hand_over();
+            self.arm(wake.as_mut());
+            tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => return Ended::Stopped,
+                n = self.parts.events.recv_many(&mut events, EVENTS_PER_TURN) => {
+                    if n == 0 { return Ended::Stopped; }
+                    events.drain(..).for_each(|event| self.event(event));
+                }
+                n = self.parts.calls.recv_many(&mut calls, CALLS_PER_TURN) => {
+                    if n == 0 { return Ended::Stopped; }
+                    let since = Instant::now();
+                    calls.drain(..).for_each(|call| self.call(call, since));
+                }
+                Some(call) = self.parts.operators.recv() => match call {
+                    OperatorCall::Repair(call) => self.repair(call),
+                    OperatorCall::Scrub(call) => self.scrub(call),
+                },
+                (from, incarnation, data) = self.parts.datagrams.recv() => {
+                    self.parts.metrics.gossip_received();
+                    self.step(Input::Datagram { from, incarnation, data });
+                }
+                Ok(()) = self.parts.states.changed() => {
+                    let state = self.parts.states.borrow_and_update().clone();
+                    self.cluster(state);
+                }
+                () = self.addresses.learn() => {}
+                () = wake.as_mut() => self.step(Input::Tick),
+                _ = view.tick() => self.publish(),
+            }
+            if let Some(ended) = self.broken.take() {
+                return ended;
+            }
+        }
+    }
+
+    /// Sleeps until the logic wants to be woken. An early tick does no harm, so a later wish is not worth moving the
+    /// timer for.
+    fn arm(&self, mut wake: std::pin::Pin<&mut Sleep>) {
+        let wish = self.parts.node.next_wake().map(|at_us| self.parts.links.clock.moment(at_us));
+        let wish = wish.unwrap_or_else(|| Instant::now() + Duration::from_secs(1));
+        if wake.is_elapsed() || wish < wake.deadline() {
+            wake.as_mut().reset(wish);
+        }
+    }
+
+    fn event(&mut self, event: Event) {
+        match event {
+            Event::Frame { from, clock, level, messages, traces } => {
+                if self.levels.insert(from, level) != Some(level) {
+                    self.step(Input::Supports { peer: from, level });
+                }
+                if messages.is_empty() {
+                    self.step(Input::Clock { from, clock });
+                }
+                for message in messages {
+                    let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
+                    self.step_traced(Input::Peer { from, clock, message }, trace);
+                }
+            }
+            Event::Link { peer, up } => {
+                if up && let Some(link) = self.links.get(&peer) {
+                    // It may have come back elsewhere.
+                    self.addresses.look_up(peer, link.address().to_owned());
+                }
+                self.step(Input::Link { peer, up });
+            }
+            Event::Arrived { peer } => self.step(Input::Arrived { peer }),
+            Event::Done(jobs) => jobs.into_iter().for_each(|done| self.step(Input::Done(done))),
+            Event::StoreBroken(reason) => self.broken = Some(Ended::StoreBroken(reason)),
+        }
+    }
+
+    fn call(&mut self, Call { request, waiter, trace }: Call, since: Instant) {
+        self.tickets += 1;
+        let ticket = Ticket(self.tickets);
+        let kind = (!request.operation.is_long_poll()).then(|| request.operation.kind());
+        self.waiting.insert(ticket, Waiting { waiter, kind, since });
+        self.step_traced(Input::Client { ticket, request }, trace);
+    }
+
+    /// Starts it, and says what was counted before it and how much it has to do.
+    fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
+        let before = self.parts.node.sync_figures();
+        self.step(Input::Repair { partition });
+        let demanded = self.parts.node.sync_figures().demanded;
+        self.publish();
+        // Whoever asked may have gone; it goes on all the same.
+        let _ = started.send(SyncFigures { demanded, ..before });
+    }
+
+    /// The same for a look at this node's own disk.
+    fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
+        let before = self.parts.node.scrub_figures();
+        self.step(Input::Scrub { partition });
+        let demanded = self.parts.node.scrub_figures().demanded;
+        self.publish();
+        let _ = started.send(ScrubFigures { demanded, ..before });
+    }
+
+    fn step(&mut self, input: Input) {
+        self.step_traced(input, None);
+    }
+
+    fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
+        let mut effects = std::mem::take(&mut self.effects);
+        let mut next = Some(input);
+        while let Some(input) = next {
+            if let Some(traced) = &mut self.traced {
+                traced.input(&input, trace.take());
+            }
+            self.parts.node.step(self.parts.links.clock.now(), input, &*self.parts.resolve, &mut effects);
+            self.parts.links.clock.note(self.parts.node.clock());
+            for effect in effects.drain(..) {
+                self.act(effect);
+            }
+            next = self.found.pop_front().map(Input::Done);
+        }
+        self.effects = effects;
+    }
+
+    fn act(&mut self, effect: Effect) {
+        let trace = self.traced.as_mut().and_then(|traced| traced.effect(&effect));
+        match effect {
+            Effect::Send { to, message } => {
+                if self.links.get(&to).is_some_and(|link| !link.send(message, trace)) {
+                    self.parts.metrics.peer_dropped();
+                }
+            }
+            Effect::Datagram { to, data } => {
+                if let Some(address) = self.addresses.get(to) {
+                    self.parts.metrics.gossip_sent();
+                    self.parts.gossip.try_send(address, self.parts.node.incarnation(), &data);
+                }
+            }
+            Effect::Disk(job) => self.found.extend(self.parts.disk.submit(job)),
+            // One that waits is enough: whatever is dropped here is asked for again.
+            Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
+            Effect::Reply { ticket, reply } => self.reply(ticket, reply),
+        }
+    }
+
+    fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        if let Some(Waiting { waiter, kind, since }) = self.waiting.remove(&ticket) {
+            if let Some(kind) = kind {
+                self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
+            }
+            waiter.answer(reply);
+        }
+    }
+
+    /// The roster moved: links and addresses follow it.
+    fn cluster(&mut self, state: Arc<State>) {
+        let me = self.parts.me;
+        let left = self.links.keys().copied().filter(|node| !state.members.contains_key(node)).collect::<Vec<NodeId>>();
+        for node in left {
+            self.links.remove(&node);
+            self.step(Input::Link { peer: node, up: false });
+        }
+        self.addresses.retain(|node| state.members.contains_key(&node));
+        for (node, member) in state.members.iter().filter(|(node, _)| **node != me) {
+            let address = &member.addresses.peer;
+            if self.links.get(node).is_none_or(|link| link.address() != address) {
+                if self.links.remove(node).is_some() {
+                    self.step(Input::Link { peer: *node, up: false });
+                }
+                if address.is_empty() {
+                    continue;
+                }
+                self.addresses.look_up(*node, address.clone());
+                let trust = self.parts.links.trust.to(*node);
+                let parts = LinkParts { trust, ..self.parts.links.clone() };
+                self.links.insert(*node, Link::start(*node, address.clone(), parts));
+            }
+        }
+        self.parts.digests.learn(state.all_copies_max());
+        self.parts.shadows.learn(&state);
+        self.change = state.change.as_ref().map(|change| match self.change {
+            Some(known) if known.id == change.id => known,
+            _ => ChangeView { id: change.id, since: Instant::now(), left_then: change.waits.len() as u32 },
+        });
+        self.parts.state.store(Arc::clone(&state));
+        self.step(Input::Cluster(state));
+        // Whoever is no member any more hears from the epoch log why.
+        if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
+            self.broken = Some(Ended::Fenced(me));
+        }
+        self.publish();
+    }
+
+    /// Says how it is, for surfaces and metrics.
+    fn publish(&mut self) {
+        self.traced.iter_mut().for_each(Steps::expire);
+        for (node, alive) in self.parts.node.take_liveness_changes() {
+            if alive {
+                tracing::info!(%node, "a node answers gossip");
+            } else {
+                tracing::warn!(%node, "a node does not answer gossip; requests go to the other owners");
+            }
+        }
+        let epoch = self.parts.state.load().epoch;
+        for node in self.parts.node.take_forked() {
+            if self.forked.insert(node, epoch) != Some(epoch) {
+                tracing::error!(%node, %epoch, "{FORKED}");
+            }
+        }
+        for key in self.parts.node.take_disputed_keys() {
+            if let Some(warning) = status::disputed(&self.parts.state.load(), &key) {
+                tracing::warn!("{warning}");
+            }
+        }
+        let (node, now) = (&self.parts.node, self.parts.links.clock.now());
+        let owed: BTreeMap<NodeId, HintCount> = node.hints().collect();
+        let needs_sync = node.needs_comparison();
+        let peer = |(node, alive, linked, clock_offset_ms)| {
+            let owed = owed.get(&node).copied().unwrap_or_default();
+            let needs_sync = needs_sync.get(&node).copied().unwrap_or_default();
+            PeerView { node, alive, linked, level: self.parts.node.level_of(node), clock_offset_ms, owed, needs_sync }
+        };
+        self.parts.view.store(Arc::new(PumpView {
+            incarnation: node.incarnation(),
+            hears_clocks: node.hears_clocks(),
+            clock_off_ms: node.clock_off(now),
+            ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
+            peers: node.peers().map(peer).collect(),
+            operations: node.operations() as u64,
+            sync: node.sync_figures(),
+            disputed: node.disputed_keys(now.mono_us),
+            scrub: ScrubView { figures: node.scrub_figures(), faults: node.disk_faults().copied().collect() },
+            moves: node.moves(),
+            sealing: Some(node.sealing()),
+            change: self.change,
+        }));
+        let figures = self.parts.node.figures();
+        self.parts.metrics.logic(self.counted, figures);
+        self.counted = figures;
+        let sync = self.parts.node.sync_figures();
+        self.parts.metrics.sync(self.counted_sync, sync);
+        self.counted_sync = sync;
+        let scrub = self.parts.node.scrub_figures();
+        self.parts.metrics.scrub(self.counted_scrub, scrub);
+        self.counted_scrub = scrub;
+        self.parts.metrics.seals(&self.parts.state.load(), &self.parts.node.sealing());
+    }
+}

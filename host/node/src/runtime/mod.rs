@@ -1,0 +1,6 @@
+//! Runs the logic: the event loop, the streams to peers, and the disk threads.
+
+pub mod event;
+pub mod peer;
+pub mod disk;
+pub mod event_loop;

@@ -1,0 +1,85 @@
+//! Pages of records, between `logic` and protobuf.
+
+use super::{Malformed, refused_from_wire, refused_to_wire};
+use mks_logic::cluster::TableDigest;
+use mks_logic::model::id::{Epoch, KeyspaceId, PartitionId};
+use mks_logic::model::record::Record;
+use mks_logic::protocol::message::PageOutcome;
+use mks_logic::protocol::page::{Page, PageAsk, Row, Span, print};
+use mks_proto::v1::{self as wire, listed};
+
+pub(in crate::runtime::peer) fn span_to_wire(span: Span) -> wire::Span {
+    let Span { keyspace, partition, start, end, reverse } = span;
+    wire::Span { keyspace: keyspace.0, partition: partition.0.into(), start, end, reverse }
+}
+
+pub(in crate::runtime::peer) fn span_from_wire(span: Option<wire::Span>) -> Result<Span, Malformed> {
+    let wire::Span { keyspace, partition, start, end, reverse } = span.ok_or(Malformed("a page without its span"))?;
+    let partition = PartitionId(u16::try_from(partition).map_err(|_| Malformed("an impossible partition"))?);
+    Ok(Span { keyspace: KeyspaceId(keyspace), partition, start, end, reverse })
+}
+
+pub(super) fn ask_to_wire(epoch: Epoch, table: TableDigest, ask: PageAsk) -> wire::List {
+    let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
+    let (span, epoch, table) = (Some(span_to_wire(span)), epoch.0, table.0);
+    wire::List { span, epoch, table, records_max, bytes_max, known, scans }
+}
+
+pub(super) fn ask_from_wire(ask: wire::List) -> Result<PageAsk, Malformed> {
+    let wire::List { span, records_max, bytes_max, known, scans, .. } = ask;
+    Ok(PageAsk { span: span_from_wire(span)?, records_max, bytes_max, known, only: None, scans })
+}
+
+pub(super) fn outcome_to_wire(outcome: PageOutcome) -> wire::Listed {
+    let row = |row: Row| wire::Row { engine_key: row.engine_key, record: row.record.encode() };
+    let outcome = match outcome {
+        PageOutcome::Page(Page { rows, missing, stop }) => {
+            listed::Outcome::Page(wire::Page { rows: rows.into_iter().map(row).collect(), missing, stop })
+        }
+        PageOutcome::StaleEpoch { current } => listed::Outcome::StaleEpoch(current.0),
+        PageOutcome::Refused(refused) => listed::Outcome::Refused(refused_to_wire(refused)),
+    };
+    wire::Listed { outcome: Some(outcome) }
+}
+
+pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Malformed> {
+    let row = |wire::Row { engine_key, record }: wire::Row| {
+        let record = Record::decode(&record).map_err(|_| Malformed("a damaged record"))?;
+        Ok(Row { print: print(&engine_key, &record), engine_key, record })
+    };
+    Ok(match listed.outcome.ok_or(Malformed("an answer without an outcome"))? {
+        listed::Outcome::Page(wire::Page { rows, missing, stop }) => {
+            PageOutcome::Page(Page { rows: rows.into_iter().map(row).collect::<Result<_, _>>()?, missing, stop })
+        }
+        listed::Outcome::StaleEpoch(current) => PageOutcome::StaleEpoch { current: Epoch(current) },
+        listed::Outcome::Refused(refused) => PageOutcome::Refused(refused_from_wire(refused)?),
+    })
+}
+
+#[cfg(test)]
+pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::protocol::message::Message> {
+    use mks_logic::model::id::{Dot, Incarnation, NodeId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::{Version, value_digest};
+    use mks_logic::protocol::message::{Message, Refused};
+    let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
+    let version = Version { dot, written: Hlc(4), epoch: Epoch(5), expires_ms: 6, digest, value: Some("v".into()) };
+    let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
+    let row = Row { print: print(&engine_key, &record), engine_key, record };
+    let span = Span {
+        keyspace: KeyspaceId(1),
+        partition: PartitionId(u16::MAX),
+        start: "a".into(),
+        end: "b".into(),
+        reverse: true,
+    };
+    let ask = PageAsk { span, records_max: 7, bytes_max: 8, known: vec![9, 10], only: None, scans: true };
+    let outcomes = [
+        PageOutcome::Page(Page { rows: vec![row], missing: vec![0, 3], stop: Some("".into()) }),
+        PageOutcome::Page(Page::default()),
+        PageOutcome::StaleEpoch { current: Epoch(9) },
+        PageOutcome::Refused(Refused::Busy),
+    ];
+    let listed = outcomes.map(|outcome| Message::Listed { tag, outcome });
+    [Message::List { tag, epoch: Epoch(3), table: TableDigest(8), ask }].into_iter().chain(listed).collect()
+}

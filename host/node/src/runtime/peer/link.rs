@@ -1,0 +1,315 @@
+//! Our stream to one peer: connects, and connects again, for as long as the peer is a member.
+
+use super::dial::{Dialed, reason};
+use super::{MESSAGE_BYTES_MAX, Trust, clocks, convert};
+use crate::cluster::epoch_log::Kind;
+use crate::observe::metrics::Metrics;
+use crate::observe::trace::Parent;
+use crate::os::clock::NodeClock;
+use crate::runtime::event::Event;
+use futures_util::stream::{self, Stream};
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::message::Message;
+use mks_logic::protocol::page::Listed;
+use mks_proto::v1::{ControlRequest, Frame, PeerMessage, TracedMessage};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
+
+/// Messages of one frame at most.
+const FRAME_MESSAGES_MAX: usize = 256;
+/// Bytes after which a frame takes no further message.
+const FRAME_BYTES: usize = 1 << 20;
+/// Messages that wait for one peer at most; what is beyond is dropped, like anything on a network.
+const OUTBOX_MESSAGES_MAX: usize = 65_536;
+/// How often a frame is sent when there is nothing to say: it carries the clock, and shows that the peer is there.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+/// How often the log says why a peer can't be reached, such as a certificate that it refuses.
+const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
+const RETRY_FIRST: Duration = Duration::from_millis(50);
+const RETRY_LAST: Duration = Duration::from_secs(1);
+
+/// What every link of a node shares.
+#[derive(Clone, Debug)]
+pub struct LinkParts {
+    /// Signs our calls.
+    pub trust: Trust,
+    /// Frames are counted here.
+    pub metrics: Arc<Metrics>,
+    /// Where it is said that a link is up or down.
+    pub events: mpsc::Sender<Event>,
+    /// Stamps our frames.
+    pub clock: Arc<NodeClock>,
+    /// Bytes of values that wait for one peer at most. A single message may be larger.
+    pub outbox_bytes_max: usize,
+}
+
+/// The outbox of one peer, and the task that empties it. Dropping it ends the stream.
+#[derive(Debug)]
+pub struct Link {
+    address: String,
+    outbox: mpsc::UnboundedSender<Queued>,
+    load: Arc<Load>,
+    bytes_max: usize,
+    task: JoinHandle<()>,
+}
+
+/// A message, and its span if it is traced.
+type Queued = (Message, Option<Parent>);
+
+/// What lies in an outbox; the queue itself has no bound of its own.
+#[derive(Debug, Default)]
+struct Load {
+    messages: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Link {
+    /// Starts connecting to `peer` at `address`.
+    #[must_use]
+    pub fn start(peer: NodeId, address: String, parts: LinkParts) -> Self {
+        let (outbox, queue) = mpsc::unbounded_channel();
+        let (load, bytes_max) = (Arc::new(Load::default()), parts.outbox_bytes_max);
+        let task = tokio::spawn(keep(peer, address.clone(), parts, queue, Arc::clone(&load)));
+        Self { address, outbox, load, bytes_max, task }
+    }
+
+    /// Where the peer was when the link was started.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Puts a message into the outbox. False when it is full, or the message larger than the peer would take: it is
+    /// dropped.
+    #[must_use]
+    pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
+        let bytes = weight(&message);
+        if bytes > MESSAGE_BYTES_MAX {
+            // It would break the stream for all others, again whenever somebody asks for it.
+            tracing::warn!(
+                address = self.address,
+                bytes,
+                "dropped a message to another node: the versions of its key are too large"
+            );
+            return false;
+        }
+        let waiting = self.load.messages.load(Ordering::Relaxed);
+        let full = waiting >= OUTBOX_MESSAGES_MAX
+            || (waiting > 0 && self.load.bytes.load(Ordering::Relaxed) + bytes > self.bytes_max);
+        if full {
+            return false;
+        }
+        self.load.messages.fetch_add(1, Ordering::Relaxed);
+        self.load.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.outbox.send((message, trace)).is_ok()
+    }
+}
+
+impl Load {
+    fn took(&self, message: &Message) {
+        self.messages.fetch_sub(1, Ordering::Relaxed);
+        self.bytes.fetch_sub(weight(message), Ordering::Relaxed);
+    }
+}
+
+fn weight(message: &Message) -> usize {
+    use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::message::{PageOutcome, ReadOutcome, WriteOutcome};
+    let value = |version: &mks_logic::model::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
+    64 + match message {
+        Message::Write { version, past, .. } | Message::Keep { version, past, .. } => value(version) + past.bytes(),
+        Message::Found { outcome: ReadOutcome::Record(record), .. }
+        | Message::Written { outcome: WriteOutcome::Recalled(Some((_, record))), .. } => {
+            record.versions().iter().map(value).sum::<usize>() + record.past().bytes()
+        }
+        Message::Forward { request, .. } => request.bytes(),
+        Message::Sync { ask, .. } => ask.bytes(),
+        Message::Synced { answer, .. } => answer.bytes(),
+        Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
+        Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
+        Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
+        Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
+        Message::Listed { outcome: PageOutcome::Page(page), .. } => page.bytes(),
+        Message::Recall { .. }
+        | Message::Written { .. }
+        | Message::Read { .. }
+        | Message::Found { .. }
+        | Message::List { .. }
+        | Message::Listed { .. }
+        | Message::Forwarded { .. } => 0,
+    }
+}
+
+/// Connects, serves, and starts over, with a pause that doubles while nobody answers.
+async fn keep(
+    peer: NodeId,
+    address: String,
+    parts: LinkParts,
+    queue: mpsc::UnboundedReceiver<Queued>,
+    load: Arc<Load>,
+) {
+    let queue = Arc::new(tokio::sync::Mutex::new(queue));
+    let (mut pause, mut failure_logged) = (RETRY_FIRST, None::<Instant>);
+    loop {
+        let began = Instant::now();
+        let dialed = match Dialed::new(&address, parts.trust.clone()) {
+            Ok(dialed) => dialed,
+            Err(error) => {
+                return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
+            }
+        };
+        // A stream can't be sent twice, so a small call fetches the challenge.
+        let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
+        match dialed.call(status, |mut client, request| async move { client.control(request).await }).await {
+            Ok(_) => {
+                failure_logged = None;
+                if let Err(status) = serve(peer, dialed, &parts, &queue, &load).await {
+                    tracing::debug!(%peer, %status, "the connection to another node ended");
+                }
+            }
+            Err(status) if failure_logged.is_none_or(|at| at.elapsed() >= FAILURE_LOG_PERIOD) => {
+                failure_logged = Some(began);
+                tracing::info!(%peer, address, "can't connect to another node: {}", reason(&status));
+            }
+            Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
+        }
+        pause = if began.elapsed() > RETRY_LAST { RETRY_FIRST } else { (pause * 2).min(RETRY_LAST) };
+        sleep(pause).await;
+    }
+}
+
+/// One connection, from the first frame to the break.
+async fn serve(
+    peer: NodeId,
+    mut dialed: Dialed,
+    parts: &LinkParts,
+    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Queued>>>,
+    load: &Arc<Load>,
+) -> Result<(), tonic::Status> {
+    let mut queue = Arc::clone(queue).lock_owned().await;
+    // What waited for the last connection is not wanted any more: whoever still waits asks again when the link is up.
+    while let Ok((message, _)) = queue.try_recv() {
+        load.took(&message);
+    }
+    let frames = frames(queue, Arc::clone(load), Arc::clone(&parts.metrics), Arc::clone(&parts.clock));
+    let request = dialed.signed(frames);
+    let mut inbound = dialed.client.stream(request).await?.into_inner();
+    tracing::info!(%peer, "connected to another node");
+    if parts.events.send(Event::Link { peer, up: true }).await.is_err() {
+        return Ok(());
+    }
+    let ended = inbound.message().await;
+    tracing::info!(%peer, "lost the connection to another node");
+    drop(parts.events.send(Event::Link { peer, up: false }).await);
+    ended.map(drop)
+}
+
+/// Frames of whatever lies in the queue; an empty one when nothing did for a while.
+fn frames(
+    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Queued>>,
+    load: Arc<Load>,
+    metrics: Arc<Metrics>,
+    clock: Arc<NodeClock>,
+) -> impl Stream<Item = Frame> + Send + 'static {
+    let mut idle: Interval = interval(IDLE_PERIOD);
+    idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    stream::poll_fn(move |cx| {
+        let mut messages: Vec<PeerMessage> = Vec::new();
+        let (mut bytes, mut traces) = (0, Vec::new());
+        while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES {
+            match queue.poll_recv(cx) {
+                Poll::Ready(Some((message, trace))) => {
+                    traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
+                    load.took(&message);
+                    bytes += weight(&message);
+                    messages.push(convert::to_wire(message));
+                }
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending => break,
+            }
+        }
+        if messages.is_empty() && idle.poll_tick(cx).is_pending() {
+            return Poll::Pending;
+        }
+        metrics.peer_sent(messages.len() as u64);
+        Poll::Ready(Some(Frame { traces, ..clocks::to_wire(clock.frame(), messages) }))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
+    use bytes::Bytes;
+    use mks_logic::cluster::TableDigest;
+    use mks_logic::index::receipt::ReceiptId;
+    use mks_logic::model::context::Context;
+    use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
+    use mks_logic::model::time::Hlc;
+    use mks_logic::model::version::Version;
+    use mks_logic::port::Durability;
+    use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::message::Tag;
+    use prost::Message as _;
+
+    /// A write with the longest keys.
+    fn write(value_bytes: usize) -> Message {
+        let part = Bytes::from(vec![b'k'; 16 << 10]);
+        let key = Key { keyspace: KeyspaceId(u32::MAX), partition_key: part.clone(), sort_key: part };
+        let version = Version {
+            dot: Dot { node: NodeId(u64::MAX), incarnation: Incarnation(u64::MAX), counter: u64::MAX },
+            written: Hlc(u64::MAX),
+            epoch: Epoch(u64::MAX),
+            expires_ms: u64::MAX,
+            digest: u64::MAX,
+            value: Some(vec![0; value_bytes].into()),
+        };
+        let (past, table, durability) = (Context::default(), TableDigest(u32::MAX), Durability::Sync);
+        let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));
+        Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt }
+    }
+
+    #[test]
+    fn the_largest_value_fits_into_a_frame_that_was_nearly_full() {
+        let small = FRAME_BYTES / FRAME_MESSAGES_MAX - 64;
+        let mut messages: Vec<_> = (1..FRAME_MESSAGES_MAX).map(|_| convert::to_wire(write(small))).collect();
+        messages.push(convert::to_wire(write(VALUE_BYTES_MAX)));
+        let bytes = Frame {
+            clock: u64::MAX,
+            messages,
+            wall_ms: u64::MAX,
+            hybrid: u64::MAX,
+            level: u32::MAX,
+            traces: Vec::new(),
+        }
+        .encoded_len();
+        assert!(bytes < FRAME_BYTES_LIMIT, "{bytes}");
+        assert!(weight(&write(VALUE_BYTES_MAX)) < MESSAGE_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn what_no_peer_would_take_is_dropped_and_the_rest_is_sent() {
+        let (events, _events) = mpsc::channel(1);
+        let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
+        // Nobody listens there; what is sent waits.
+        let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };
+        let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
+        let viewed = |bytes: usize| {
+            let answer = Some(vec![0; bytes].into());
+            Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer }) }
+        };
+        assert!(!link.send(viewed(MESSAGE_BYTES_MAX), None));
+        assert!(link.send(viewed(VALUE_BYTES_MAX), None));
+    }
+}

@@ -1,0 +1,171 @@
+//! The peer port: takes frames from other nodes to the pump, and control calls to the epoch log.
+
+use super::trust::challenge_of;
+use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
+use crate::net::{CallLimits, Intake, Stopping, serve_routes};
+use crate::observe::metrics::{Metrics, Surface};
+use crate::observe::trace::Parent;
+use crate::runtime::event::Event;
+use crate::security::Connection;
+use crate::service::handle::Handle;
+use crate::service::status;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use mks_logic::model::id::NodeId;
+use mks_logic::port::ResolverHash;
+use mks_logic::protocol::message::Tag;
+use mks_proto::v1::peer_server::{Peer, PeerServer};
+use mks_proto::v1::{
+    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, NodeReport,
+};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, watch};
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+use tonic::{Request, Response, Status, Streaming};
+
+/// Answers control calls: the epoch log behind a seam, so that this module knows nothing of Raft.
+pub trait ControlPlane: Send + Sync + 'static {
+    /// Answers one call of a node that knows the cluster key.
+    fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+}
+
+/// One piece of a component.
+const PIECE_BYTES_MAX: u64 = 1 << 20;
+/// A control call that takes longer is of no use to its caller.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+
+struct PeerService {
+    handle: Handle,
+    events: mpsc::Sender<Event>,
+    control: Arc<dyn ControlPlane>,
+    /// Somebody takes the events.
+    runs: watch::Receiver<bool>,
+    stopping: Stopping,
+}
+
+/// Serves the peer port until the node stops. Frames are read once `runs` says that somebody takes the events.
+pub async fn serve(
+    listener: TcpListener,
+    trust: Trust,
+    handle: Handle,
+    (events, runs): (mpsc::Sender<Event>, watch::Receiver<bool>),
+    control: Arc<dyn ControlPlane>,
+    stopping: Stopping,
+) {
+    let metrics = Arc::clone(&handle.metrics);
+    let service = PeerService { handle, events, control, runs, stopping: stopping.clone() };
+    let service = PeerServer::new(service)
+        .max_decoding_message_size(FRAME_BYTES_LIMIT)
+        .max_encoding_message_size(FRAME_BYTES_LIMIT);
+    // Before a byte of the message is read: it may be large.
+    let (guarded, security) = (Arc::clone(&metrics), Arc::clone(&trust.security));
+    let service = InterceptedService::new(service, move |mut request: Request<()>| {
+        let connection: &Arc<Connection> = request.extensions().get().ok_or_else(unauthenticated)?;
+        let from = trust.check(connection, request.metadata()).inspect_err(|status| {
+            if challenge_of(status).is_none() {
+                guarded.malformed(Surface::Peer);
+            }
+        })?;
+        request.extensions_mut().insert(from);
+        Ok(request)
+    });
+    let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
+    // Members are few and have shown the key, and what one of them is refused would break its stream.
+    let intake = Intake::new(usize::MAX);
+    serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
+}
+
+/// Who calls, as the cluster key says.
+fn sender<T>(request: &Request<T>) -> Result<NodeId, Status> {
+    request.extensions().get().copied().ok_or_else(unauthenticated)
+}
+
+fn unauthenticated() -> Status {
+    Status::unauthenticated("the caller is not authenticated")
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    type StreamStream = BoxStream<'static, Result<Frame, Status>>;
+
+    async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
+        let from = sender(&request)?;
+        let (metrics, events, stopping) =
+            (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
+        let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
+        // The caller sees the end of this stream when we stop reading its own.
+        let ended = stream::once(async move {
+            let taken = async {
+                // What comes before lies with its sender, or it would all gather here.
+                let runs = runs.wait_for(|runs| *runs).await.is_ok();
+                if runs { take_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
+            };
+            let taken = tokio::select! {
+                () = stopping.wait() => Ok(()),
+                taken = taken => taken,
+            };
+            taken.err()
+        });
+        Ok(Response::new(ended.filter_map(|end| async { end.map(Err) }).boxed()))
+    }
+
+    async fn control(&self, request: Request<ControlRequest>) -> Result<Response<ControlResponse>, Status> {
+        let from = sender(&request)?;
+        let ControlRequest { kind, body } = request.into_inner();
+        let body = self.control.control(from, kind, body).await.map_err(Status::failed_precondition)?;
+        Ok(Response::new(ControlResponse { body }))
+    }
+
+    async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
+        Ok(Response::new(status::report(&self.handle)))
+    }
+
+    async fn component(&self, request: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
+        let ComponentRequest { hash, offset } = request.into_inner();
+        let hash = <[u8; 32]>::try_from(&hash[..]).map(ResolverHash).map_err(|_| {
+            self.handle.metrics.malformed(Surface::Peer);
+            Status::invalid_argument("a hash has 32 bytes")
+        })?;
+        let components = Arc::clone(self.handle.plugins.components());
+        let piece = tokio::task::spawn_blocking(move || components.piece(hash, offset, PIECE_BYTES_MAX));
+        let piece = piece.await.map_err(|_| Status::internal("the read failed"))?;
+        let piece = piece.map_err(|error| Status::unavailable(format!("this node can't read its disk: {error}")))?;
+        let (total, piece) = piece.ok_or_else(|| Status::not_found("this node does not have the plugin"))?;
+        Ok(Response::new(ComponentPiece { total, piece: piece.into() }))
+    }
+}
+
+async fn take_frames(
+    from: NodeId,
+    frames: &mut Streaming<Frame>,
+    metrics: &Metrics,
+    events: &mpsc::Sender<Event>,
+) -> Result<(), Status> {
+    if events.send(Event::Arrived { peer: from }).await.is_err() {
+        return Ok(());
+    }
+    while let Some(frame) = frames.message().await? {
+        let (clock, level, messages) = (clocks::from_wire(&frame), frame.level, frame.messages);
+        metrics.peer_received(messages.len() as u64);
+        let mut good = Vec::with_capacity(messages.len());
+        for message in messages {
+            match convert::from_wire(message) {
+                Ok(message) => good.push(message),
+                Err(error) => {
+                    metrics.malformed(Surface::Peer);
+                    tracing::warn!(%from, %error, "dropped a malformed message of another node");
+                }
+            }
+        }
+        let traces = frame.traces.iter().filter_map(|one| Some((Tag(one.tag), Parent::parse(&one.traceparent)?)));
+        let frame = Event::Frame { from, clock, level, messages: good, traces: traces.collect() };
+        if events.send(frame).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! How a node proves to another one that it has the cluster key: challenge and response.
+//!
+//! The called node refuses the first call of a connection, and sends a random challenge. All further calls carry a MAC
+//! over it, which fits no other connection. So a recording is useless. Only TLS stops an attacker who changes traffic.
+//!
+//! The first release sends and expects a constant. Nodes send and accept that too, until [`ACCESS_LEVEL`].
+
+use crate::format::keys::ClusterKeys;
+use crate::security::{Connection, Security};
+use blake3::Hash;
+use mks_logic::cluster::ACCESS_LEVEL;
+use mks_logic::model::id::NodeId;
+use mks_tls::Name;
+use std::sync::Arc;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+const FROM: &str = "mks-node";
+/// Whom a stream is for. Its address may be another node's by now. The first release neither sends nor checks it.
+const TO: &str = "mks-to";
+/// The constant of the first release.
+const PROOF: &str = "mks-proof";
+/// In a refusal: the challenge of the connection. In a call: the challenge that the caller answers, at first none.
+const CHALLENGE: &str = "mks-challenge";
+const RESPONSE: &str = "mks-response";
+
+/// Signs calls to other nodes, and checks theirs.
+#[derive(Clone, Debug)]
+pub struct Trust {
+    me: NodeId,
+    /// Whom outgoing calls are for, if only that node may take them.
+    pub(super) to: Option<NodeId>,
+    keys: ClusterKeys,
+    pub(super) security: Arc<Security>,
+}
+
+/// With an empty challenge this is the constant of the first release.
+fn mac(key: &[u8; 32], from: NodeId, challenge: &str) -> Hash {
+    blake3::Hasher::new_keyed(key).update(&from.0.to_be_bytes()).update(challenge.as_bytes()).finalize()
+}
+
+fn text<'a>(metadata: &'a MetadataMap, name: &str) -> Option<&'a str> {
+    metadata.get(name)?.to_str().ok()
+}
+
+fn put(metadata: &mut MetadataMap, name: &'static str, text: &str) {
+    if let Ok(value) = MetadataValue::try_from(text) {
+        metadata.insert(name, value);
+    }
+}
+
+/// The challenge with which a node has refused a call. The call had no effect.
+pub(super) fn challenge_of(status: &Status) -> Option<&str> {
+    text(status.metadata(), CHALLENGE)
+}
+
+impl Trust {
+    /// Trust between all nodes that have the cluster key.
+    #[must_use]
+    pub fn new(me: NodeId, keys: &ClusterKeys, security: Arc<Security>) -> Self {
+        Self { me, to: None, keys: keys.derive("my-key-store 1 peer stream proof"), security }
+    }
+
+    #[cfg(test)]
+    pub(super) fn of_test(node: u64) -> Self {
+        Self::new(NodeId(node), &[7; 32].into(), Security::of_test(node))
+    }
+
+    /// The same trust for calls that only `node` may take.
+    #[must_use]
+    pub fn to(&self, node: NodeId) -> Self {
+        Self { to: Some(node), ..self.clone() }
+    }
+
+    fn has_old_members(&self) -> bool {
+        self.security.state().level < ACCESS_LEVEL
+    }
+
+    /// Signs an outgoing call. `challenge` is empty until the other node has sent one.
+    pub(super) fn sign(&self, metadata: &mut MetadataMap, challenge: &str) {
+        metadata.insert(FROM, MetadataValue::from(self.me.0));
+        if let Some(to) = self.to {
+            metadata.insert(TO, MetadataValue::from(to.0));
+        }
+        put(metadata, CHALLENGE, challenge);
+        if !challenge.is_empty() {
+            put(metadata, RESPONSE, &mac(&self.keys.own, self.me, challenge).to_hex());
+        }
+        if self.has_old_members() {
+            put(metadata, PROOF, &mac(&self.keys.own, self.me, "").to_hex());
+        }
+    }
+
+    /// The node that calls, if it has the key, has its own certificate, and means this node.
+    pub(super) fn check(&self, connection: &Connection, metadata: &MetadataMap) -> Result<NodeId, Status> {
+        if text(metadata, CHALLENGE).is_some_and(|answered| answered != connection.challenge()) {
+            let mut status = Status::unauthenticated("answer the challenge of this connection");
+            put(status.metadata_mut(), CHALLENGE, connection.challenge());
+            return Err(status);
+        }
+        let from = self.authenticate(connection, metadata).map_err(|why| {
+            connection.record_refusal(&why);
+            Status::unauthenticated(why)
+        })?;
+        match text(metadata, TO).map(|id| id.parse().map(NodeId)) {
+            Some(to) if to != Ok(self.me) => {
+                Err(Status::failed_precondition(format!("this is {}, but the call is for another node", self.me)))
+            }
+            _ => Ok(from),
+        }
+    }
+
+    fn authenticate(&self, connection: &Connection, metadata: &MetadataMap) -> Result<NodeId, String> {
+        const STRANGER: &str = "this port is for nodes of this cluster, and the caller has another cluster key";
+        connection.check_transport().map_err(|fault| fault.message)?;
+        let from = text(metadata, FROM).and_then(|id| id.parse().ok()).map(NodeId).ok_or(STRANGER)?;
+        if connection.is_tls {
+            let certificate = connection.certificate.as_ref().ok_or("the caller's certificate can't be read")?;
+            if certificate.name != Some(Name::Node(from.0)) {
+                return Err(format!(
+                    "the caller says that it is {from}, with the certificate of {}",
+                    certificate.holder()
+                ));
+            }
+            if self.security.is_revoked(certificate.key) {
+                return Err(format!("the certificate of {from} is revoked. Issue a new one with `mks cert node`"));
+            }
+        }
+        let proves = |name, challenge| {
+            // `Hash` compares in constant time.
+            let given = text(metadata, name).and_then(|hex| Hash::from_hex(hex).ok());
+            self.keys.accepted().any(|key| Some(mac(key, from, challenge)) == given)
+        };
+        if proves(RESPONSE, connection.challenge()) {
+            return Ok(from);
+        }
+        match (proves(PROOF, ""), self.has_old_members()) {
+            (true, true) => Ok(from),
+            (true, false) => Err(format!("{from} runs an older release; start it with that of the other members")),
+            (false, _) => Err(STRANGER.to_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_logic::cluster::State;
+    use mks_tls::{Certificate, KeyId, Port};
+    use tokio::sync::watch;
+
+    fn upgraded(node: u64) -> Trust {
+        let (trust, mut state) = (Trust::of_test(node), State { level: ACCESS_LEVEL, ..State::default() });
+        state.access.revoked.insert(13);
+        trust.security.follow(watch::channel(Arc::new(state)).1);
+        trust
+    }
+
+    fn connection(trust: &Trust) -> Connection {
+        Connection::new(Arc::clone(&trust.security), Port::Peer, [10, 0, 0, 1].into())
+    }
+
+    fn signed(trust: &Trust, challenge: &str) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        trust.sign(&mut metadata, challenge);
+        metadata
+    }
+
+    #[test]
+    fn a_response_fits_one_connection_one_sender_one_receiver_and_one_key() {
+        let (caller, called) = (upgraded(1).to(NodeId(2)), upgraded(2));
+        let (first, second) = (connection(&called), connection(&called));
+        let refusal = called.check(&first, &signed(&caller, "")).unwrap_err();
+        let recorded = signed(&caller, challenge_of(&refusal).unwrap());
+        assert_eq!(called.check(&first, &recorded).ok(), Some(NodeId(1)));
+        assert_eq!(text(&recorded, PROOF), None);
+        assert!(called.check(&second, &recorded).is_err());
+        for (connection, name, value) in [(&second, CHALLENGE, second.challenge()), (&first, FROM, "3")] {
+            let mut changed = recorded.clone();
+            put(&mut changed, name, value);
+            assert!(called.check(connection, &changed).is_err(), "{name}");
+        }
+        assert!(upgraded(3).check(&first, &recorded).unwrap_err().message().contains("this is n3"));
+        assert!(Trust::new(NodeId(2), &[8; 32].into(), Security::of_test(2)).check(&first, &recorded).is_err());
+    }
+
+    #[test]
+    fn the_constant_of_the_first_release_counts_until_all_members_are_upgraded() {
+        let key = blake3::derive_key("my-key-store 1 peer stream proof", &[7; 32]);
+        let mut old = MetadataMap::new();
+        put(&mut old, FROM, "1");
+        put(&mut old, PROOF, &blake3::keyed_hash(&key, &1u64.to_be_bytes()).to_hex());
+        assert_eq!(text(&signed(&Trust::of_test(1), ""), PROOF), text(&old, PROOF));
+        let (before, after) = (Trust::of_test(2), upgraded(2));
+        assert!(before.check(&connection(&before), &old).is_ok());
+        assert!(after.check(&connection(&after), &old).unwrap_err().message().contains("older release"));
+    }
+
+    #[test]
+    fn over_tls_the_key_counts_only_with_the_callers_own_valid_certificate() {
+        let called = upgraded(2);
+        let check = |name, key| {
+            let mut connection = connection(&called);
+            let (name, key, common_name) = (Some(name), KeyId(key), String::new());
+            connection.is_tls = true;
+            connection.certificate =
+                Some(Certificate { name, common_name, key, hosts: Vec::new(), not_before_s: 0, not_after_s: 0 });
+            called.authenticate(&connection, &signed(&upgraded(1), connection.challenge()))
+        };
+        assert_eq!(check(Name::Node(1), 1), Ok(NodeId(1)));
+        assert!(check(Name::Node(3), 1).unwrap_err().contains("certificate of node 3"));
+        assert!(check(Name::User("admin".into()), 1).unwrap_err().contains("certificate of user admin"));
+        assert!(check(Name::Node(1), 13).unwrap_err().contains("revoked"));
+    }
+}

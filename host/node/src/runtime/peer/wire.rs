@@ -1,0 +1,191 @@
+//! Control calls to other nodes, one channel for each address.
+
+use super::dial::{Dialed, reason};
+use super::{Trust, own_port};
+use crate::cluster::epoch_log::{Kind, Wire, WireError};
+use crate::cluster::plugins::Source;
+use crate::service::handle::Reports;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use mks_logic::port::ResolverHash;
+use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, NodeReport};
+use std::collections::BTreeMap;
+use std::error::Error as _;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tonic::Code;
+
+/// How long a piece of a component may take.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a diagnosis waits for another node.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Addresses whose channels are kept at most; members are far fewer.
+const CHANNELS_MAX: usize = 1_024;
+
+/// See [`Wire`]. Channels connect when they are used and again after a failure.
+#[derive(Debug)]
+pub struct PeerWire {
+    trust: Trust,
+    channels: Mutex<BTreeMap<String, Dialed>>,
+    /// This node's peer port, until the node serves it.
+    own_port: Weak<TcpListener>,
+}
+
+impl PeerWire {
+    /// A wire of a node that holds the cluster key.
+    #[must_use]
+    pub fn new(trust: Trust) -> Self {
+        Self { trust, channels: Mutex::new(BTreeMap::new()), own_port: Weak::new() }
+    }
+
+    /// The same, and it recognises the addresses of this port.
+    pub(crate) fn beside(self, own_port: &Arc<TcpListener>) -> Self {
+        Self { own_port: Arc::downgrade(own_port), ..self }
+    }
+
+    fn channel(&self, address: &str) -> Result<Dialed, WireError> {
+        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(channel) = channels.get(address) {
+            return Ok(channel.clone());
+        }
+        let unreachable = |error: tonic::transport::Error| WireError::Unreachable {
+            address: address.to_owned(),
+            reason: format!("it is not a valid address ({error})"),
+        };
+        let channel = Dialed::new(address, self.trust.clone()).map_err(unreachable)?;
+        if channels.len() >= CHANNELS_MAX {
+            channels.clear();
+        }
+        channels.insert(address.to_owned(), channel.clone());
+        Ok(channel)
+    }
+}
+
+impl Wire for PeerWire {
+    fn is_own<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(port) = self.own_port.upgrade() else { return false };
+            own_port::leads_to(&port, address).await
+        })
+    }
+
+    fn call<'a>(
+        &'a self,
+        address: &'a str,
+        kind: Kind,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, WireError>> {
+        Box::pin(async move {
+            let (channel, request) = (self.channel(address)?, ControlRequest { kind: kind as u32, body: body.into() });
+            let answer = channel.call(request, |mut client, request| async move { client.control(request).await });
+            let answer = tokio::time::timeout(timeout, answer).await.map_err(|_| WireError::Timeout)?;
+            answer.map(|answer| answer.body).map_err(|status| match status.code() {
+                Code::FailedPrecondition | Code::Unauthenticated => WireError::Refused(status.message().to_owned()),
+                Code::DeadlineExceeded | Code::Cancelled => WireError::Timeout,
+                // Nobody listens there, or nobody who knows such calls.
+                Code::Unavailable | Code::Unimplemented if was_not_sent(&status) => {
+                    WireError::Unreachable { address: address.to_owned(), reason: reason(&status) }
+                }
+                _ => WireError::Broken { address: address.to_owned(), reason: reason(&status) },
+            })
+        })
+    }
+}
+
+impl Source for PeerWire {
+    fn piece<'a>(
+        &'a self,
+        address: &'a str,
+        hash: ResolverHash,
+        offset: u64,
+    ) -> BoxFuture<'a, Result<(u64, Bytes), String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let request = ComponentRequest { hash: hash.0.to_vec().into(), offset };
+            let answer = channel.call(request, |mut client, request| async move { client.component(request).await });
+            let answer = tokio::time::timeout(PIECE_TIMEOUT, answer).await;
+            let answer = answer.map_err(|_| "it did not answer in time".to_owned())?;
+            let ComponentPiece { total, piece } = answer.map_err(|status| reason(&status))?;
+            Ok((total, piece))
+        })
+    }
+}
+
+impl Reports for PeerWire {
+    fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let answer =
+                channel.call(DiagnoseRequest {}, |mut client, request| async move { client.report(request).await });
+            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
+            answer.map_err(|_| "it did not answer in time".to_owned())?.map_err(|status| match status.code() {
+                Code::Unimplemented => "it runs an older release; ask it with `mks status`".to_owned(),
+                _ => reason(&status),
+            })
+        })
+    }
+}
+
+/// A connection that breaks under a call gives the same code as one that never was; then it may have arrived.
+fn was_not_sent(status: &tonic::Status) -> bool {
+    let mut cause = status.source();
+    while let Some(error) = cause.filter(|error| !error.is::<tonic::ConnectError>()) {
+        cause = error.source();
+    }
+    status.code() == Code::Unimplemented || cause.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+    use tokio::time::sleep;
+
+    /// It takes 5 seconds; without asking whether the other side lives, a connection would stay for ever.
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Who proposes something proposes it again only if it can't have arrived.
+    #[tokio::test]
+    async fn a_call_that_may_have_arrived_is_told_from_one_that_did_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let wire = PeerWire::new(Trust::of_test(1));
+        let call = || wire.call(&address, Kind::Status, Vec::new(), PATIENCE);
+        // It reads the call, and never answers a ping.
+        let deaf = async {
+            let _first = listener.accept().await.unwrap();
+            std::future::pending::<()>().await;
+        };
+        let heard = tokio::select! { heard = call() => heard, () = deaf => unreachable!() };
+        assert!(!matches!(heard, Err(WireError::Unreachable { .. })), "{heard:?}");
+        drop(listener);
+        let refused = PeerWire::new(Trust::of_test(1));
+        let refused = refused.call(&address, Kind::Status, Vec::new(), PATIENCE).await;
+        assert!(matches!(refused, Err(WireError::Unreachable { .. })), "{refused:?}");
+    }
+
+    #[tokio::test]
+    async fn a_connection_on_which_nobody_answers_is_given_up() {
+        // As after a power cut: connections stay open, and nothing comes.
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = silent.local_addr().unwrap().to_string();
+        let wire = PeerWire::new(Trust::of_test(1));
+        let connected_again = async {
+            let _first = silent.accept().await.unwrap();
+            silent.accept().await.unwrap();
+        };
+        let calls = async {
+            loop {
+                wire.call(&address, Kind::Status, Vec::new(), Duration::from_millis(200)).await.unwrap_err();
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            () = connected_again => {}
+            () = calls => {}
+            () = sleep(PATIENCE) => panic!("the first connection is still used"),
+        }
+    }
+}

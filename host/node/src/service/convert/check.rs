@@ -1,0 +1,369 @@
+//! Client requests, checked against the limits of this node and the cluster of this moment.
+
+mod list;
+mod watch;
+
+use crate::format::fault::{Fault, Reason};
+use crate::format::token::{BadToken, Tokens};
+use crate::security::{Action, Caller, Permit};
+use crate::service::handle::Handle;
+use bytes::Bytes;
+use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Key, KeyspaceId};
+use mks_logic::model::limits::Limits;
+use mks_logic::port;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::operation::{Item, Operation, OperationKind};
+use mks_logic::protocol::request::Request;
+use mks_logic::protocol::session::Session;
+use mks_proto::v1::{self, session_operation};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Turns messages of the contract into requests of `logic`, or says what is wrong with them.
+#[derive(Clone, Copy, Debug)]
+pub struct Checker<'a> {
+    limits: &'a Limits,
+    state: &'a State,
+    tokens: &'a Tokens,
+    permit: Option<&'a Permit<'a>>,
+    timeout: Option<Duration>,
+    is_preview: bool,
+}
+
+/// Checks a request against the caller's rights of this moment.
+pub(crate) fn check<T>(
+    handle: &Handle,
+    caller: &Caller,
+    make: impl FnOnce(Checker<'_>) -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    let latest = caller.state();
+    make(Checker::new(&handle.limits, &handle.state.load(), &handle.tokens, Some(&caller.permit(&latest))))
+}
+
+impl<'a> Checker<'a> {
+    /// A checker for requests that come with no deadline but their own. Without a permit it checks no rights.
+    #[must_use]
+    pub const fn new(limits: &'a Limits, state: &'a State, tokens: &'a Tokens, permit: Option<&'a Permit<'a>>) -> Self {
+        Self { limits, state, tokens, permit, timeout: None, is_preview: false }
+    }
+
+    /// The same for a caller who waits no longer than `timeout` altogether.
+    #[must_use]
+    pub const fn within(self, timeout: Option<Duration>) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// The same for a request that will be checked again. It counts towards no rate limit, and is not audited.
+    pub(crate) fn preview(self) -> Self {
+        Self { is_preview: true, permit: self.permit.filter(|permit| permit.enforces()), ..self }
+    }
+
+    /// The last step of each check: see [`Permit::start`].
+    fn start(self, request: Request) -> Result<Request, Fault> {
+        self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(&request.operation))?;
+        Ok(request)
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started.
+    pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::Put, request.key)?;
+        self.value_size(&request.value)?;
+        let options = request.options.unwrap_or_default();
+        let context = self.context(&options.context, &key, keyspace)?;
+        let request = self.write(Operation::Put { key, value: request.value }, options, &[keyspace])?;
+        Ok(Request { context, ..request })
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started.
+    pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::Delete, request.key)?;
+        let options = request.options.unwrap_or_default();
+        if options.ttl_ms.is_some() || options.expires_ms.is_some() {
+            return Err(Fault::invalid("ttl_ms or expires_ms is set on a delete, which has no lifetime; leave it out"));
+        }
+        let context = self.context(&options.context, &key, keyspace)?;
+        let request = self.write(Operation::Delete { key }, options, &[keyspace])?;
+        Ok(Request { context, ..request })
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started.
+    pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::Get, request.key)?;
+        self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started.
+    pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::View, request.key)?;
+        size("the question", request.question.len(), self.limits.value_bytes_max)?;
+        let operation = Operation::View { key, question: request.question };
+        self.read(operation, request.options.unwrap_or_default(), keyspace)
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started.
+    pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
+        size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
+        let options = request.options.unwrap_or_default();
+        if !options.context.is_empty() {
+            let message = "an operation of a data type takes no context; leave it out";
+            return Err(Fault::new(Reason::BadContext, message));
+        }
+        if options.ttl_ms.is_some() || options.expires_ms.is_some() {
+            return Err(Fault::invalid(
+                "ttl_ms or expires_ms is set on an operation, but values of data types have no lifetime; leave it out",
+            ));
+        }
+        self.write(Operation::Apply { key, operation: request.operation }, options, &[keyspace])
+    }
+
+    fn read(self, operation: Operation, options: v1::ReadOptions, keyspace: &Keyspace) -> Result<Request, Fault> {
+        self.start(Request {
+            operation,
+            quorum: options.r.map(|r| quorum("r", r, keyspace)).transpose()?,
+            durability: None,
+            deadline_ms: self.deadline_ms(options.deadline_ms)?,
+            ttl_ms: None,
+            expires_ms: None,
+            request_id: None,
+            retried: false,
+            context: None,
+            sloppy: false,
+            node_confirms: node_confirms(options.node_confirms, keyspace)?,
+            connection: 0,
+            session: self.session_token(&options.session)?,
+        })
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was started, no item of it either.
+    pub fn batch(self, request: v1::BatchRequest) -> Result<Request, Fault> {
+        let (count, max) = (request.items.len(), self.limits.batch_items_max);
+        if count == 0 {
+            return Err(Fault::invalid("the batch is empty; send at least one item"));
+        }
+        if count > max {
+            let message = format!("the batch has {count} items, the limit is {max}; split it");
+            return Err(Fault::new(Reason::TooLarge, message));
+        }
+        let mut bytes = 0;
+        let mut keyspaces: Vec<&Keyspace> = Vec::with_capacity(1);
+        let mut items = Vec::with_capacity(count);
+        for (position, item) in request.items.into_iter().enumerate() {
+            let (item, keyspace) = self.item(item).map_err(|fault| at_item(position, fault))?;
+            bytes += item.key.partition_key.len() + item.key.sort_key.len() + item.value.as_ref().map_or(0, Bytes::len);
+            if !keyspaces.iter().any(|known| std::ptr::eq(*known, keyspace)) {
+                keyspaces.push(keyspace);
+            }
+            items.push(item);
+        }
+        size("the batch", bytes, self.limits.batch_bytes_max)?;
+        let options = request.options.unwrap_or_default();
+        if !options.context.is_empty() {
+            let message = "a context belongs to one key, but this one is set for a whole batch; give each item its own";
+            return Err(Fault::new(Reason::BadContext, message));
+        }
+        self.write(Operation::Batch { items }, options, &keyspaces)
+    }
+
+    /// # Errors
+    /// What is wrong with the operation; nothing was started.
+    pub fn session(self, operation: Option<session_operation::Operation>) -> Result<Request, Fault> {
+        match operation {
+            Some(session_operation::Operation::Put(request)) => self.put(request),
+            Some(session_operation::Operation::Get(request)) => self.get(request),
+            Some(session_operation::Operation::Delete(request)) => self.delete(request),
+            Some(session_operation::Operation::Batch(request)) => self.batch(request),
+            Some(session_operation::Operation::Apply(request)) => self.apply(request),
+            Some(session_operation::Operation::View(request)) => self.view(request),
+            Some(session_operation::Operation::Range(request)) => self.range(request),
+            None => Err(Fault::invalid(
+                "the operation is not put, get, delete, batch, apply, view or range; it may be newer than this node",
+            )),
+        }
+    }
+
+    /// The key of `logic` and the keyspace it is in.
+    ///
+    /// # Errors
+    /// When a part is missing, empty or too long, or there is no such keyspace.
+    pub(crate) fn key(self, action: impl Into<Action>, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
+        let key = key.ok_or_else(|| Fault::invalid("the key is missing"))?;
+        let (id, keyspace) = self.keyspace(action, &key.keyspace)?;
+        if key.partition_key.is_empty() {
+            return Err(Fault::invalid("the partition key is empty; it must have at least one byte"));
+        }
+        size("the partition key", key.partition_key.len(), self.limits.key_bytes_max)?;
+        size("the sort key", key.sort_key.len(), self.limits.key_bytes_max)?;
+        Ok((Key { keyspace: id, partition_key: key.partition_key, sort_key: key.sort_key }, keyspace))
+    }
+
+    /// Every request finds its keyspace here, so none can miss the check of its right.
+    fn keyspace(self, action: impl Into<Action>, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
+        let name = if name.is_empty() { DEFAULT_KEYSPACE } else { name };
+        self.permit.map_or(Ok(()), |permit| permit.require(action.into(), name))?;
+        if let Some(found) = self.state.keyspace(name) {
+            return Ok(found);
+        }
+        if self.state.ring.is_none() {
+            let joined = u32::try_from(self.state.members.len()).unwrap_or(u32::MAX);
+            return Err(OpError::Forming { joined, expected: self.state.expect }.into());
+        }
+        let message = format!("there is no keyspace named {name:?}; `mks keyspace list` shows those that exist");
+        Err(Fault::new(Reason::UnknownKeyspace, message))
+    }
+
+    fn item(self, item: v1::BatchItem) -> Result<(Item, &'a Keyspace), Fault> {
+        let action = if item.value.is_some() { OperationKind::Put } else { OperationKind::Delete };
+        let (key, keyspace) = self.key(action, item.key)?;
+        if let Some(value) = &item.value {
+            self.value_size(value)?;
+        }
+        let context = self.context(&item.context, &key, keyspace)?;
+        if item.value.is_none() && item.expires_ms.is_some() {
+            return Err(Fault::invalid("expires_ms is set on a delete, which has no lifetime; leave it out"));
+        }
+        self.ttl_ms(None, item.expires_ms)?;
+        Ok((Item { key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
+    }
+
+    /// What the token of a write says that its writer has seen; no token, nothing.
+    fn context(self, token: &Bytes, key: &Key, keyspace: &Keyspace) -> Result<Option<Context>, Fault> {
+        if token.is_empty() {
+            return Ok(None);
+        }
+        let bad = |message: String| Fault::new(Reason::BadContext, message);
+        if !keyspace.causal {
+            let name = &keyspace.name;
+            return Err(bad(format!(
+                "keyspace {name:?} is not causal and has no contexts; send the write without one"
+            )));
+        }
+        let hint = |error: BadToken| bad(format!("{error}; read the key and send the context of that answer"));
+        self.tokens.open(self.state.cluster, key, token).map(Some).map_err(hint)
+    }
+
+    fn session_token(self, token: &[u8]) -> Result<Option<Box<Session>>, Fault> {
+        if token.is_empty() {
+            return Ok(None);
+        }
+        let message = "the session token is damaged, or of another cluster; nothing was done. Begin a new session";
+        let session = self.tokens.open_session(self.state.cluster, token);
+        session.map(|session| Some(Box::new(session))).ok_or_else(|| Fault::new(Reason::BadToken, message))
+    }
+
+    fn value_size(self, value: &Bytes) -> Result<(), Fault> {
+        size("the value", value.len(), self.limits.value_bytes_max)
+    }
+
+    fn write(self, operation: Operation, options: v1::WriteOptions, keyspaces: &[&Keyspace]) -> Result<Request, Fault> {
+        let (mut quorum_of_all, mut confirms_of_all) = (None, None);
+        for keyspace in keyspaces {
+            quorum_of_all = options.w.map(|w| quorum("w", w, keyspace)).transpose()?;
+            confirms_of_all = node_confirms(options.node_confirms, keyspace)?;
+        }
+        self.start(Request {
+            operation,
+            quorum: quorum_of_all,
+            durability: durability(options.durability)?,
+            deadline_ms: self.deadline_ms(options.deadline_ms)?,
+            ttl_ms: self.ttl_ms(options.ttl_ms, options.expires_ms)?,
+            expires_ms: options.expires_ms,
+            request_id: request_id(&options.request_id)?,
+            retried: options.retried,
+            context: None,
+            sloppy: options.sloppy,
+            node_confirms: confirms_of_all,
+            connection: 0,
+            session: self.session_token(&options.session)?,
+        })
+    }
+
+    /// The lifetime of a value; one that ends at a given time has about the rest of it.
+    fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
+        let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
+        if ttl_ms.is_some() {
+            return Err(Fault::invalid("ttl_ms and expires_ms are both set; leave one of them out"));
+        }
+        let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+        if expires_ms > 0 && expires_ms <= now_ms {
+            return Err(Fault::invalid(format!("expires_ms is {expires_ms}, which has passed; nothing was written")));
+        }
+        Ok(Some(expires_ms.saturating_sub(now_ms)))
+    }
+
+    /// The earlier of what the request says and what the transport says.
+    fn deadline_ms(self, own: Option<u64>) -> Result<Option<u64>, Fault> {
+        let max = self.limits.deadline_max_ms;
+        match own {
+            Some(0) => return Err(Fault::invalid("deadline_ms is 0; leave it out for the node's default")),
+            Some(ms) if ms > max => {
+                return Err(Fault::invalid(format!("deadline_ms is {ms}, but this node waits at most {max}")));
+            }
+            _ => {}
+        }
+        let transport = self.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(max).clamp(1, max));
+        Ok(own.into_iter().chain(transport).min())
+    }
+}
+
+fn at_item(position: usize, fault: Fault) -> Fault {
+    Fault {
+        message: format!("item {position} of the batch: {}; nothing of the batch was started", fault.message),
+        ..fault
+    }
+}
+
+fn size(what: &'static str, bytes: usize, max: usize) -> Result<(), Fault> {
+    if bytes <= max {
+        return Ok(());
+    }
+    Err(OpError::TooLarge { what, bytes: bytes as u64, max: max as u64 }.into())
+}
+
+fn quorum(what: &str, asked: u32, keyspace: &Keyspace) -> Result<u8, Fault> {
+    let n = keyspace.n;
+    match u8::try_from(asked) {
+        Ok(0) => Err(Fault::invalid(format!("{what} is 0; at least one owner must answer"))),
+        Ok(quorum) if quorum <= n => Ok(quorum),
+        _ => {
+            let name = &keyspace.name;
+            Err(Fault::invalid(format!("{what} is {asked}, but keyspace {name:?} has {n} owners for each key")))
+        }
+    }
+}
+
+/// Zero is the protocol's way to say nothing.
+fn node_confirms(asked: u32, keyspace: &Keyspace) -> Result<Option<u8>, Fault> {
+    if asked == 0 { Ok(None) } else { quorum("node_confirms", asked, keyspace).map(Some) }
+}
+
+/// A durability of the contract; `None`: the keyspace's.
+///
+/// # Errors
+/// When the number is none that this node knows.
+pub(crate) fn durability(number: i32) -> Result<Option<port::Durability>, Fault> {
+    match v1::Durability::try_from(number) {
+        Ok(v1::Durability::Unspecified) => Ok(None),
+        Ok(v1::Durability::Os) => Ok(Some(port::Durability::Os)),
+        Ok(v1::Durability::Sync) => Ok(Some(port::Durability::Sync)),
+        Err(_) => Err(Fault::invalid(format!(
+            "durability is {number}; use 0 (the default of the keyspace), 1 (os) or 2 (sync)"
+        ))),
+    }
+}
+
+fn request_id(bytes: &[u8]) -> Result<Option<u128>, Fault> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let bytes = <[u8; 16]>::try_from(bytes)
+        .map_err(|_| Fault::invalid(format!("request_id has {} bytes; it must have 16, or be empty", bytes.len())))?;
+    Ok(Some(u128::from_be_bytes(bytes)))
+}

@@ -1,0 +1,161 @@
+//! Ranges and scans, checked.
+
+use super::{Checker, size};
+use crate::format::cursor;
+use crate::format::fault::{Fault, Reason};
+use crate::service::scan::Walk;
+use bytes::Bytes;
+use mks_logic::model::id::PartitionId;
+use mks_logic::protocol::operation::{Operation, OperationKind};
+use mks_logic::protocol::page::{Listing, Show, Span};
+use mks_logic::protocol::request::Request;
+use mks_proto::v1;
+use std::ops::Range;
+
+/// Most items of a page.
+const LIMIT_MAX: u32 = 1_000;
+
+impl Checker<'_> {
+    /// # Errors
+    /// What is wrong with the request; nothing was read.
+    pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
+        let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
+        let (key, keyspace) = self.key(OperationKind::Range, key)?;
+        if !key.sort_key.is_empty() {
+            return Err(Fault::invalid(
+                "the key of a range has a sort key. Leave it out; prefix, start and end choose the sort keys",
+            ));
+        }
+        for (what, bytes) in [("the prefix", Some(&prefix)), ("the start", start.as_ref()), ("the end", end.as_ref())] {
+            size(what, bytes.map_or(0, Bytes::len), self.limits.key_bytes_max)?;
+        }
+        let show = show_of(show)?;
+        if show == Show::PartitionKeys {
+            return Err(Fault::invalid("a range has one partition key, so it can't list partition keys; use a scan"));
+        }
+        let (from, to) = bounds(&prefix, start.as_ref(), end.as_ref())?;
+        let span = Span::of_sort_keys(&key, self.state.partition_bits, &from, to.as_deref());
+        let span = self.resume((Span { reverse, ..span }, false), &next)?;
+        let listing = Listing { span, show, limit: limit_of(limit)?, scans: false };
+        self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)
+    }
+
+    /// # Errors
+    /// What is wrong with the request; nothing was read.
+    pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
+        let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
+        let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
+        let partitions = self.segment(segment, segments)?;
+        for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
+            if number == Some(0) {
+                return Err(Fault::invalid(format!("{what} is 0, so nothing could be read; leave it out")));
+            }
+        }
+        let mut span = Span::of_partition(id, PartitionId(partitions.start as u16));
+        if !next.is_empty() {
+            let boundary = cursor::open(self.state.cluster, (&span, true), &next).map_err(bad_token)?;
+            let partition = boundary.get(..2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]));
+            let partition = partition.filter(|partition| partitions.contains(&u32::from(*partition)));
+            let partition = partition.ok_or_else(|| {
+                Fault::new(Reason::BadToken, "the page token belongs to another segment of the scan; nothing was read")
+            })?;
+            span = Span::of_partition(id, PartitionId(partition));
+            span.start = boundary.max(span.start);
+        }
+        let listing = Listing { span, show: show_of(show)?, limit: LIMIT_MAX, scans: true };
+        let request = self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)?;
+        Ok(Walk { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
+    }
+
+    /// The partitions of one segment; 0 segments are one.
+    pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
+        let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
+        if segments > count || segment >= segments {
+            return Err(Fault::invalid(format!(
+                "segment {segment} of {segments} does not exist; this cluster can be read in up to {count} segments, \
+                 and the first one is 0"
+            )));
+        }
+        let of = |segment: u32| (u64::from(segment) * u64::from(count) / u64::from(segments)) as u32;
+        Ok(of(segment)..of(segment + 1))
+    }
+
+    /// What is left of a list behind a token.
+    fn resume(self, (span, scans): (Span, bool), next: &Bytes) -> Result<Span, Fault> {
+        if next.is_empty() {
+            return Ok(span);
+        }
+        let boundary = cursor::open(self.state.cluster, (&span, scans), next).map_err(bad_token)?;
+        if boundary < span.start || boundary > span.end {
+            let message = "the page token lies outside of these bounds. Send it with the bounds of the page before";
+            return Err(Fault::new(Reason::BadToken, message));
+        }
+        Ok(span.split(&boundary).1)
+    }
+}
+
+pub(super) fn bad_token(error: cursor::BadToken) -> Fault {
+    Fault::new(Reason::BadToken, format!("{error}; nothing was read. Begin again without it"))
+}
+
+pub(super) fn show_of(number: i32) -> Result<Show, Fault> {
+    match v1::Show::try_from(number) {
+        Ok(v1::Show::Unspecified | v1::Show::Values) => Ok(Show::Values),
+        Ok(v1::Show::Keys) => Ok(Show::Keys),
+        Ok(v1::Show::Count) => Ok(Show::Count),
+        Ok(v1::Show::PartitionKeys) => Ok(Show::PartitionKeys),
+        Err(_) => Err(Fault::invalid(format!("show is {number}, which this node does not know"))),
+    }
+}
+
+fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
+    match limit {
+        None => Ok(LIMIT_MAX),
+        Some(0) => Err(Fault::invalid("limit is 0; ask for at least one item, or leave it out")),
+        Some(limit) if limit > LIMIT_MAX => Err(Fault::invalid(format!(
+            "limit is {limit}, but a page has at most {LIMIT_MAX} items. Leave it out, and follow `next` to the end"
+        ))),
+        Some(limit) => Ok(limit),
+    }
+}
+
+/// The first sort key, and the first one that is too large.
+fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<(Bytes, Option<Bytes>), Fault> {
+    let from = start.map_or(prefix, |start| start.max(prefix)).clone();
+    let to = above(prefix).into_iter().chain(end.cloned()).min();
+    if to.as_ref().is_none_or(|to| from < *to) {
+        return Ok((from, to));
+    }
+    let [from, to] = [from, to.unwrap_or_default()].map(|bound| String::from_utf8_lossy(&bound).into_owned());
+    Err(Fault::invalid(format!(
+        "these bounds contradict each other: no sort key is {from:?} or greater and less than {to:?}. `start` is the \
+         lower bound also when reading backwards"
+    )))
+}
+
+/// The least bytes above all that begin with `prefix`. `None`: there are none, or every key begins so.
+pub(super) fn above(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    let mut above = prefix[..=last].to_vec();
+    above[last] += 1;
+    Some(above.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_of_sort_keys_meet() {
+        let of = |prefix: &'static str, start: Option<&'static str>, end: Option<&'static str>| {
+            bounds(&prefix.into(), start.map(Bytes::from).as_ref(), end.map(Bytes::from).as_ref()).ok()
+        };
+        let is = |from: &'static str, to: Option<&'static str>| Some((from.into(), to.map(Bytes::from)));
+        assert_eq!(of("", None, None), is("", None));
+        assert_eq!(of("2026-", None, None), is("2026-", Some("2026.")));
+        assert_eq!(of("2026-", Some("2026-03"), Some("2027")), is("2026-03", Some("2026.")));
+        assert_eq!(of("", Some("b"), Some("a")), None);
+        assert_eq!(of("a", Some("b"), None), None);
+        assert_eq!((above(b"a\xff\xff"), above(b"\xff")), (Some("b".into()), None));
+    }
+}

@@ -1,0 +1,156 @@
+//! Between the contract's messages and the requests of `logic`: everything is checked here, before the pump sees it.
+
+mod check;
+mod list;
+mod timeout;
+
+pub use check::Checker;
+pub(crate) use check::{check, durability};
+pub use list::{items, ranged, watched};
+pub use timeout::timeout_of;
+
+use crate::format::fault::{Fault, Reason};
+use crate::format::token::Seals;
+use bytes::Bytes;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_proto::v1::{
+    ApplyResponse, BatchResponse, BatchResult, GetResponse, SessionResult, Version, ViewResponse, WriteResponse,
+    batch_result, session_result,
+};
+
+/// The answer to a put or a delete.
+///
+/// # Errors
+/// What the reply says.
+pub fn written(reply: Reply, seals: &Seals) -> Result<WriteResponse, Fault> {
+    Ok(WriteResponse { session: seals.seal_session(&reply), ..written_part(reply, seals, 0)? })
+}
+
+fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteResponse, Fault> {
+    match reply? {
+        Answer::Written { written, acks, hints, context } => {
+            Ok(write_response(written, (acks, hints), seals.seal(part, context.as_ref())))
+        }
+        _ => Err(Fault::wrong_answer()),
+    }
+}
+
+/// The answer to a get.
+///
+/// # Errors
+/// What the reply says; [`Reason::NotFound`] when the key is absent.
+pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
+    let session = seals.seal_session(&reply);
+    match reply? {
+        Answer::Found { versions, context, .. } => match get_response(versions, seals.seal(0, context.as_ref())) {
+            Ok(found) => Ok(GetResponse { session, ..found }),
+            Err(context) => Err(Fault { context, session, ..Fault::new(Reason::NotFound, "the key is absent") }),
+        },
+        _ => Err(Fault::wrong_answer()),
+    }
+}
+
+/// The answer to a batch: one result for each item, in order.
+///
+/// # Errors
+/// What the reply says about the batch as a whole.
+pub fn batch(reply: Reply, seals: &Seals) -> Result<BatchResponse, Fault> {
+    let session = seals.seal_session(&reply);
+    match reply? {
+        Answer::Batch { replies } => Ok(batch_response(replies, seals, session)),
+        _ => Err(Fault::wrong_answer()),
+    }
+}
+
+/// The answer to an operation on a data type.
+///
+/// # Errors
+/// What the reply says.
+pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
+    match reply? {
+        Answer::Applied { written, acks, hints, reply } => Ok(apply_response(written, (acks, hints), reply)),
+        _ => Err(Fault::wrong_answer()),
+    }
+}
+
+/// The answer to a question to a data type.
+///
+/// # Errors
+/// What the reply says; [`Reason::NotFound`] when the key is absent.
+pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
+    match reply? {
+        Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer }),
+        Answer::Viewed { answer: None } => Err(Fault::new(Reason::NotFound, "the key is absent")),
+        _ => Err(Fault::wrong_answer()),
+    }
+}
+
+fn apply_response(written: Hlc, (acks, hints): (u8, u8), reply: Option<Bytes>) -> ApplyResponse {
+    ApplyResponse { written: written.0, acks: acks.into(), hints: hints.into(), reply }
+}
+
+/// The answer to an operation of a session, under the client's number.
+#[must_use]
+pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
+    use session_result::Result;
+    let session = seals.seal_session(&reply);
+    let result = match reply {
+        Ok(Answer::Written { written, acks, hints, context }) => {
+            let written = write_response(written, (acks, hints), seals.seal(0, context.as_ref()));
+            Result::Written(WriteResponse { session, ..written })
+        }
+        Ok(Answer::Found { versions, context, .. }) => match get_response(versions, seals.seal(0, context.as_ref())) {
+            Ok(found) => Result::Found(GetResponse { session, ..found }),
+            Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
+        },
+        Ok(Answer::Applied { written, acks, hints, reply }) => {
+            Result::Applied(apply_response(written, (acks, hints), reply))
+        }
+        Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
+        Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
+        Ok(Answer::Listed { found, count, rest, .. }) => {
+            Result::Ranged(list::response(found, count, rest.as_ref(), seals))
+        }
+        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, seals, session)),
+        Ok(Answer::Polled(_)) => Result::Error(Fault::wrong_answer().into()),
+        Err(error) => Result::Error(Fault::from(error).into()),
+    };
+    SessionResult { id, result: Some(result), ..SessionResult::default() }
+}
+
+/// The answer to an operation of a session that was refused before the pump saw it.
+#[must_use]
+pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
+    SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
+}
+
+fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
+    WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
+}
+
+/// `Err`: there is no version; the context as it was.
+fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
+    let mut versions = versions.into_iter().map(|version| Version {
+        value: version.value.unwrap_or_default(),
+        written: version.written.0,
+        expires_ms: version.expires_ms,
+    });
+    match versions.next() {
+        Some(version) => {
+            Ok(GetResponse { version: Some(version), siblings: versions.collect(), context, session: Bytes::new() })
+        }
+        None => Err(context),
+    }
+}
+
+fn batch_response(replies: Vec<Reply>, seals: &Seals, session: Bytes) -> BatchResponse {
+    use batch_result::Result;
+    let one = |(part, reply)| match written_part(reply, seals, part) {
+        Ok(response) => Result::Written(response),
+        Err(fault) => Result::Error(fault.into()),
+    };
+    let results = replies.into_iter().enumerate().map(|reply| BatchResult { result: Some(one(reply)) });
+    BatchResponse { results: results.collect(), session }
+}

@@ -1,0 +1,11 @@
+//! What the gRPC and HTTP APIs have in common: checking requests, passing them to the event loop, streams and status.
+
+pub mod pace;
+pub mod call;
+pub mod view;
+pub mod handle;
+pub(crate) mod stream;
+pub mod scan;
+pub mod watch;
+pub mod status;
+pub mod convert;

@@ -1,0 +1,56 @@
+//! What a node says about itself: whether it serves, and what its operator should know.
+
+mod disk;
+mod memory;
+mod nodes;
+mod plugins;
+mod quorums;
+mod ready;
+mod waits;
+mod seals;
+mod diagnosis;
+mod gauges;
+
+pub use diagnosis::{diagnose, report};
+pub use gauges::gauges;
+pub use plugins::disputed;
+pub use ready::not_ready;
+pub use seals::seal_waits;
+pub use waits::waits;
+
+use crate::format::warning::Warning;
+use crate::service::handle::Handle;
+use std::cmp::Reverse;
+
+/// Everything that needs an operator, the most severe first.
+#[must_use]
+pub fn warnings(handle: &Handle) -> Vec<Warning> {
+    let state = handle.state.load();
+    let why_not_ready = not_ready(handle);
+    let is_ready = why_not_ready.is_none();
+    let mut warnings = Vec::from_iter(why_not_ready);
+    warnings.extend(quorums::warnings(handle, &state, is_ready));
+    warnings.extend(nodes::warnings(handle, &state));
+    warnings.extend(handle.security.warnings());
+    warnings.extend(plugins::warnings(handle, &state));
+    warnings.extend(disk::warnings(handle));
+    warnings.extend(memory::warning(handle));
+    warnings.extend(waits(handle, &state));
+    warnings.extend(seals::stuck(handle, &state));
+    warnings.sort_by_key(|warning| Reverse(warning.severity));
+    warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
+}
+
+/// Where operators can't log in to a node's machine, one command of theirs replaces all that would run there.
+fn for_site(handle: &Handle, warning: Warning) -> Warning {
+    let command = &handle.site.inspect_command;
+    if warning.machine == 0 || command.is_empty() {
+        return warning;
+    }
+    Warning {
+        command: command.replace("{node}", &warning.machine.to_string()),
+        machine: 0,
+        steps: Vec::new(),
+        ..warning
+    }
+}

@@ -1,0 +1,88 @@
+//! The warnings of all nodes in one list.
+
+use super::ready::not_ready;
+use super::{for_site, warnings};
+use crate::format::warning::{Code, SHOW_LOG, Scope, Warning};
+use crate::observe::metrics::resident_bytes;
+use crate::service::handle::Handle;
+use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+use mks_proto::v1::{DiagnoseResponse, Finding, NodeReport, Severity};
+use std::cmp::Reverse;
+use std::mem::take;
+
+/// This node's part of a diagnosis.
+#[must_use]
+pub fn report(handle: &Handle) -> NodeReport {
+    let store = handle.store_stats();
+    NodeReport {
+        node: handle.node.0,
+        version: env!("CARGO_PKG_VERSION").into(),
+        ready: not_ready(handle).is_none(),
+        uptime_ms: u64::try_from(handle.metrics.uptime().as_millis()).unwrap_or(u64::MAX),
+        resident_bytes: resident_bytes(),
+        operations: handle.view.load().operations,
+        records_estimate: store.records_estimate,
+        disk_bytes: store.disk_bytes,
+        disk_free_bytes: store.disk.map(|disk| disk.free_bytes),
+        warnings: warnings(handle),
+    }
+}
+
+/// Asks all members that are up, and merges their warnings with those of this node.
+pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
+    let (state, view, me) = (handle.state.load_full(), handle.view.load_full(), handle.node.0);
+    let (mut nodes, mut findings) = (vec![report(handle)], Vec::new());
+    let mut answers = FuturesOrdered::new();
+    for peer in view.peers.iter().filter(|peer| peer.alive && state.has_living(peer.node)) {
+        let Some(member) = state.members.get(&peer.node) else { continue };
+        answers.push_back(async move { (peer.node, handle.reports.report(&member.addresses.peer).await) });
+    }
+    while let Some((node, answer)) = answers.next().await {
+        match answer {
+            Ok(report) => nodes.push(report),
+            Err(reason) => add(&mut findings, me, for_site(handle, no_report(node, &reason))),
+        }
+    }
+    nodes.sort_by_key(|report| report.node);
+    for report in &mut nodes {
+        let counts = |warning: &Warning| report.node == me || Code::scope_of(warning) == Scope::Node;
+        for warning in take(&mut report.warnings).into_iter().filter(counts) {
+            add(&mut findings, report.node, warning);
+        }
+    }
+    let urgency = |warning: &Warning| (warning.severity, is_outage(warning));
+    findings.sort_by_key(|finding| Reverse(finding.warning.as_ref().map(urgency)));
+    DiagnoseResponse { summary: summary(&state, &nodes, &findings), findings, nodes, node: me }
+}
+
+fn is_outage(warning: &Warning) -> bool {
+    warning.code == Code::QuorumMissing.word()
+}
+
+fn no_report(node: NodeId, reason: &str) -> Warning {
+    Code::NoReport.warn_on(node, format!("the warnings of {node} are missing here: {reason}"), SHOW_LOG)
+}
+
+fn add(findings: &mut Vec<Finding>, reporter: u64, warning: Warning) {
+    match findings.iter_mut().find(|finding| finding.warning.as_ref() == Some(&warning)) {
+        Some(finding) => finding.reporters.push(reporter),
+        None => findings.push(Finding { warning: Some(warning), reporters: vec![reporter] }),
+    }
+}
+
+fn summary(state: &State, nodes: &[NodeReport], findings: &[Finding]) -> String {
+    let all = state.members.keys().filter(|node| state.has_living(**node)).count().max(nodes.len());
+    let serving = format!("{} of {all} nodes report that they serve", nodes.iter().filter(|node| node.ready).count());
+    let warnings = || findings.iter().filter_map(|finding| finding.warning.as_ref());
+    let problems = warnings().filter(|warning| warning.severity() > Severity::Note).count();
+    let state = if warnings().any(|warning| warning.severity() == Severity::Critical) { "CRITICAL" } else { "WARNING" };
+    let fails = warnings().any(is_outage) || !nodes.iter().any(|node| node.ready);
+    let requests = if fails { "requests fail" } else { "all partitions have a quorum" };
+    match problems {
+        0 => format!("OK: {serving}, no problems"),
+        1 => format!("{state}: {requests}; {serving}, 1 problem"),
+        _ => format!("{state}: {requests}; {serving}, {problems} problems"),
+    }
+}

@@ -1,0 +1,60 @@
+//! Warnings about the disk and the store.
+
+use crate::format::warning::{Code, SHOW_LOG, Warning, quoted};
+use crate::service::handle::Handle;
+use crate::service::view::ScrubView;
+use mks_logic::port::{DiskSpace, ShadowState, ShadowStats};
+
+pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
+    let (store, me) = (handle.store_stats(), handle.node);
+    let corrupt = corruption(&handle.view.load().scrub).map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
+    let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
+    [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow].into_iter().flatten().collect()
+}
+
+fn space(handle: &Handle, DiskSpace { free_bytes, reserve_bytes }: DiskSpace) -> Option<Warning> {
+    let (code, state) = if free_bytes < reserve_bytes {
+        (Code::DiskFull, "less than storage.reserve_bytes is free, so the node refuses writes")
+    } else if free_bytes < 2 * reserve_bytes {
+        (Code::DiskLow, "less than twice storage.reserve_bytes is free. Below the reserve, the node refuses writes")
+    } else {
+        return None;
+    };
+    let text = format!("the disk of this node is almost full: {state}. Use a larger disk, or move data to other nodes");
+    Some(code.warn_on(handle.node, text, format!("df -h {}", quoted(&handle.site.data_dir.to_string_lossy()))))
+}
+
+/// The warning about a shadow engine that differs, or has stopped. The node itself does not depend on it.
+fn shadow(stats: &ShadowStats) -> Option<String> {
+    let ShadowStats { engine, state, reason, differing, .. } = stats;
+    if *differing > 0 {
+        return Some(format!(
+            "the shadow of the store, on {engine}, differs from it in {differing} of {} compared entries, first: {}",
+            stats.compared,
+            stats.samples.join("; ")
+        ));
+    }
+    let what = match state {
+        ShadowState::Behind => "was too slow and has stopped",
+        ShadowState::Failed => "has failed",
+        _ => return None,
+    };
+    Some(format!("the shadow of the store, on {engine}, {what}: {reason}. The next start of the node fills a new one"))
+}
+
+/// The warning about silent corruption of the disk since the start. It stays until the node is restarted.
+fn corruption(scrub: &ScrubView) -> Option<String> {
+    let figures = scrub.figures;
+    let faults = figures.damaged + figures.altered + figures.unreadable;
+    let waiting = match figures.waiting {
+        0 => String::new(),
+        waiting => format!(", {waiting} wait for another owner"),
+    };
+    (faults > 0).then(|| {
+        format!(
+            "the disk of this node returns corrupt data: since the start {} damaged records ({} repaired{waiting}), \
+             {} altered and {} unreadable buckets. Check the disk",
+            figures.damaged, figures.mended, figures.altered, figures.unreadable
+        )
+    })
+}

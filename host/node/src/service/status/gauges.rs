@@ -1,0 +1,82 @@
+//! The state of a node and its cluster as metrics.
+
+use super::ready::not_ready;
+use super::warnings;
+use crate::format::warning::{Code, severity_word};
+use crate::observe::metrics::{Sample, SampleKind, plain};
+use crate::service::handle::Handle;
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
+use mks_logic::cluster::{Standing, State};
+use mks_logic::model::id::NodeId;
+
+const STANDINGS: [(Standing, &str); 4] =
+    [(Standing::Joining, "joining"), (Standing::Up, "up"), (Standing::Leaving, "leaving"), (Standing::Dead, "dead")];
+
+fn gauge(name: &'static str, help: &'static str, value: u64) -> Sample {
+    plain(name, help, SampleKind::Gauge, value)
+}
+
+/// Gauges for one scrape.
+#[must_use]
+pub fn gauges(handle: &Handle) -> Vec<Sample> {
+    let (state, store) = (handle.state.load(), handle.store_stats());
+    let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(handle.node, RING_WIDTH_MAX) as u64);
+    let waits = || state.change.iter().flat_map(|change| change.waits.values());
+    let copies_left: u64 = waits().map(|gainers| gainers.len() as u64).sum();
+    let bytes_left = store.disk_bytes.checked_div(owned).unwrap_or(0) * copies_left;
+    let has_leader = handle.epoch_log.status().leader.is_some();
+    let mut samples = vec![
+        gauge("node_id", "The number of this node", handle.node.0),
+        gauge("ready", "1 if /ready answers 200", not_ready(handle).is_none().into()),
+        gauge("epoch", "The epoch of this node", state.epoch.0),
+        gauge("log_has_leader", "1 if this node knows a leader of the epoch log", has_leader.into()),
+        gauge("partitions_owned", "Partitions that this node owns", owned),
+        gauge("moves_partitions_left", "Partitions of the cluster that still move", waits().count() as u64),
+        gauge("moves_bytes_left", "Bytes that still move, estimated from this node's own partitions", bytes_left),
+    ];
+    if let Some(disk) = store.disk {
+        samples.push(gauge("disk_free_bytes", "Free space on the disk of the store, bytes", disk.free_bytes));
+        samples.push(gauge("disk_reserve_bytes", "With less free space, writes are refused", disk.reserve_bytes));
+    }
+    samples.extend(members(handle, &state));
+    samples.extend(peers(handle));
+    samples.extend(by_code(handle));
+    samples
+}
+
+fn members(handle: &Handle, state: &State) -> Vec<Sample> {
+    let view = handle.view.load();
+    let is_alive = |node: NodeId| node == handle.node || view.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let mut samples = Vec::new();
+    for ((standing, word), alive) in STANDINGS.into_iter().flat_map(|standing| [(standing, true), (standing, false)]) {
+        let all =
+            state.members.iter().filter(|(node, member)| member.standing == standing && is_alive(**node) == alive);
+        let labels = vec![("standing", word.to_owned()), ("alive", alive.to_string())];
+        samples.push(Sample { labels, ..gauge("members", "Members, as this node sees them", all.count() as u64) });
+    }
+    samples
+}
+
+fn peers(handle: &Handle) -> Vec<Sample> {
+    let mut samples = Vec::new();
+    for peer in &handle.view.load().peers {
+        let offset = gauge("clock_offset_seconds", "The clock of another node minus that of this node", 0);
+        let of_peer = [
+            Sample { value: peer.clock_offset_ms as f64 / 1e3, ..offset },
+            gauge("hints_owed", "Hints that this node keeps for another node now", peer.owed.count),
+            gauge("hints_owed_bytes", "Size of the hints for another node, bytes", peer.owed.bytes),
+        ];
+        samples.extend(of_peer.map(|sample| Sample { labels: vec![("peer", peer.node.0.to_string())], ..sample }));
+    }
+    samples
+}
+
+/// Each code has a series at all times, so that an absent one never means zero.
+fn by_code(handle: &Handle) -> impl Iterator<Item = Sample> {
+    let warnings = warnings(handle);
+    Code::ALL.iter().map(move |code| {
+        let count = warnings.iter().filter(|warning| warning.code == code.word()).count();
+        let labels = vec![("code", code.word().to_owned()), ("severity", severity_word(code.severity()).to_owned())];
+        Sample { labels, ..gauge("warnings", "Warnings of this node, by code", count as u64) }
+    })
+}

@@ -1,0 +1,67 @@
+//! Warnings about other nodes and clocks.
+
+use crate::format::warning::{Code, SHOW_LOG, Warning};
+use crate::service::handle::Handle;
+use crate::service::view::PeerView;
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+
+/// Shows whether NTP keeps the clock right.
+pub(super) const SHOW_CLOCK: &str = "timedatectl status";
+
+pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
+    let view = handle.view.load();
+    let mut warnings = Vec::new();
+    // A member that was declared dead must not be started again.
+    for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
+        warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
+        if !peer.alive {
+            warnings.push(down(handle, state, peer.node));
+        } else if !peer.linked {
+            let text = format!(
+                "{} answers gossip, but this node has no connection to it. Check its peer port (TCP); the log has \
+                 the reason",
+                peer.node
+            );
+            warnings.push(Code::NodeNotConnected.warn_on(handle.node, text, SHOW_LOG));
+        }
+    }
+    warnings.extend(ahead(handle.node, view.ahead_ms));
+    warnings
+}
+
+fn down(handle: &Handle, state: &State, node: NodeId) -> Warning {
+    let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
+    let command = handle.site.start_command.replace("{node}", &node.0.to_string());
+    let (lost, fresh) = (node.0, state.members.keys().chain(state.removed.keys()).max().map_or(1, |last| last.0 + 1));
+    let steps = vec![
+        format!(
+            "If its disk is lost: start a new node with node.id = {fresh}, an empty data directory and no bootstrap"
+        ),
+        format!("Then give it the data of {node}: mks node replace {lost} --by {fresh} --wait"),
+    ];
+    Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }
+}
+
+fn clock_offset(peer: &PeerView, limit_ms: u64) -> Option<Warning> {
+    let PeerView { node, clock_offset_ms, .. } = *peer;
+    (clock_offset_ms.unsigned_abs() > limit_ms).then(|| {
+        let text = format!(
+            "the clock of {node} is {clock_offset_ms} ms off that of this node, the limit is {limit_ms} ms: check NTP \
+             on both. The one that differs from most others accepts no writes from clients"
+        );
+        Code::ClockOffset.warn_on(node, text, SHOW_CLOCK)
+    })
+}
+
+fn ahead(me: NodeId, ahead_ms: u64) -> Option<Warning> {
+    let minutes = ahead_ms / 60_000;
+    (minutes > 0).then(|| {
+        let text = format!(
+            "timestamps of writes are {minutes} minutes ahead of this node's clock, because clocks of this cluster \
+             were set back. Writes still work, but `written` shows a time in the future until the clocks have caught \
+             up"
+        );
+        Code::TimestampsAhead.warn_on(me, text, SHOW_CLOCK)
+    })
+}

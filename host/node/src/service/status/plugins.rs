@@ -1,0 +1,95 @@
+//! Warnings about resolvers and data types.
+
+use crate::cluster::plugins::Local;
+use crate::format::warning::{Code, Warning, quoted};
+use crate::service::handle::Handle;
+use mks_logic::cluster::{Keyspace, Quarantine, State};
+use mks_logic::model::id::Key;
+use mks_logic::port::Role;
+
+/// Keys on which owners do not agree that are named at most.
+const DISPUTED_MAX: usize = 3;
+const LIST: &str = "mks plugin list";
+
+pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
+    let view = handle.view.load();
+    let mut warnings = Vec::new();
+    for (hash, plugin) in &state.plugins {
+        let (name, keyspaces) = (plugin.full_name(), state.plugin_keyspaces(*hash).join(", "));
+        if let Some(quarantine) = &plugin.quarantine {
+            warnings.push(quarantined((&name, plugin.role), &keyspaces, quarantine, state.ends_by_itself(*hash)));
+        } else if let Local::Missing(why) = handle.plugins.local(*hash) {
+            let text = lacking((&name, plugin.role), &keyspaces, &why, handle.plugins.runs(*hash));
+            warnings.push(Code::PluginMissing.warn(text, LIST));
+        }
+        if handle.plugins.rounds_numbers(*hash) {
+            let text = format!(
+                "plugin {name} sees rounded timestamps, so it may keep the earlier of two writes: an old jco has built \
+                 it. Set jco to ~1.42 in its package.json, then build and install a new version"
+            );
+            warnings.push(Code::PluginRounds.warn(text, "mks plugin build"));
+        }
+    }
+    if view.sync.drifting > 0 {
+        let text = format!(
+            "PLUGIN_DRIFT: {} partitions could not be compared with another owner, because it resolves conflicts with \
+             other resolver code. Give all nodes the same version",
+            view.sync.drifting
+        );
+        warnings.push(Code::PluginDrift.warn(text, LIST));
+    }
+    let keys = view.disputed.iter().take(DISPUTED_MAX).filter_map(|key| disputed(state, key));
+    warnings.extend(keys.map(|text| Code::KeyDisputed.warn(text, LIST)));
+    warnings
+}
+
+/// The warning about a key on which owners do not agree, whatever they compare. `None`: its keyspace was dropped.
+#[must_use]
+pub fn disputed(state: &State, key: &Key) -> Option<String> {
+    let Keyspace { name, resolver, .. } = state.keyspaces.get(&key.keyspace)?;
+    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
+    let sort_key =
+        if key.sort_key.is_empty() { String::new() } else { format!(" with sort key {}", text(&key.sort_key)) };
+    let key = text(&key.partition_key) + &sort_key;
+    Some(format!(
+        "anti-entropy repairs key {key} of keyspace {name:?} again and again: the resolver {resolver} does not give \
+         the same result on all owners, so their copies differ. Check it with `mks plugin check`, and alter the \
+         keyspace to a corrected version"
+    ))
+}
+
+fn quarantined((name, role): (&str, Role), keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
+    let meanwhile = match role {
+        _ if keyspaces.is_empty() => "no keyspace uses it".to_owned(),
+        Role::Resolver | Role::Settler => format!("until then, these keyspaces keep all versions: {keyspaces}"),
+        Role::Merger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
+        Role::DataType => format!("until then, operations and queries fail in these keyspaces: {keyspaces}"),
+    };
+    let (Quarantine { node, reason, .. }, ends) = (quarantine, if ends { ", which ends by itself" } else { "" });
+    let text = format!(
+        "plugin {name} is in quarantine{ends}; {node} reported: {reason}. Release it, or alter its keyspaces to \
+         another plugin; {meanwhile}"
+    );
+    Code::PluginQuarantined.warn(text, format!("mks plugin alter {} --release", quoted(name)))
+}
+
+/// The warning about a plugin that this node does not have.
+fn lacking((name, role): (&str, Role), keyspaces: &str, why: &str, runs: bool) -> String {
+    let meanwhile = match (keyspaces, runs) {
+        (_, true) => "the loaded copy still runs until the node stops".to_owned(),
+        ("", false) => "no keyspace uses it".to_owned(),
+        (keyspaces, false) => match role {
+            Role::Resolver | Role::Settler => format!(
+                "PLUGIN_DRIFT: until then, it keeps all versions of keyspaces {keyspaces}, and does not compare them \
+                 with other owners"
+            ),
+            Role::Merger => format!(
+                "PLUGIN_DRIFT: until then, reads of keyspaces {keyspaces} through this node return all siblings"
+            ),
+            Role::DataType => format!(
+                "PLUGIN_DRIFT: until then, operations and queries on keyspaces {keyspaces} fail through this node"
+            ),
+        },
+    };
+    format!("this node does not have plugin {name} ({why}) and keeps trying to get it; {meanwhile}")
+}

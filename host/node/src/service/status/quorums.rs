@@ -1,0 +1,58 @@
+//! Whether requests through this node find their quorums, and whether the configuration can change.
+
+use crate::format::warning::{Code, Warning};
+use crate::service::handle::Handle;
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Keyspaces that a warning names at most.
+const NAMED_MAX: usize = 3;
+
+/// A node that is not ready gets no warning about unreachable nodes: it may not have connected to them yet, and has a
+/// warning of its own.
+pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
+    let view = handle.view.load();
+    let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
+    let reached: BTreeSet<_> = peers.map(|peer| peer.node).chain([handle.node]).collect();
+    let log = handle.epoch_log.status();
+    // A leader keeps its role when its followers are gone.
+    let is_alone =
+        is_ready && log.voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= log.voters.len();
+    // A node that has not read its log yet knows no voters.
+    let no_leader = state.cluster != 0 && log.leader.is_none_or(|leader| leader == handle.node && is_alone);
+    let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
+                voters is up. Requests for data need no leader";
+    let missing = is_ready.then(|| missing(state, &reached)).flatten();
+    missing.into_iter().chain(no_leader.then(|| Code::NoLeader.warn(text, "mks node list"))).collect()
+}
+
+/// The warning about partitions in which fewer owners are reached than the R or W of a keyspace.
+fn missing(state: &State, reached: &BTreeSet<NodeId>) -> Option<Warning> {
+    let mut names_by_quorum: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for keyspace in state.keyspaces.values() {
+        names_by_quorum.entry((keyspace.n, keyspace.r.max(keyspace.w))).or_default().push(&keyspace.name);
+    }
+    let (mut partitions, mut names) = (BTreeSet::new(), Vec::new());
+    for ((n, quorum), of_quorum) in names_by_quorum {
+        let lacks = |partition: &_| {
+            let owners = state.owners(*partition, n);
+            owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(quorum.into())
+        };
+        let mut lacking = state.partitions().filter(lacks).peekable();
+        names.extend(lacking.peek().map(|_| of_quorum).unwrap_or_default());
+        partitions.extend(lacking);
+    }
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    (!names.is_empty()).then(|| {
+        let text = format!(
+            "requests fail: {} of {} partitions have too few owners up for the R or W of these keyspaces: {}{more}. \
+             Bring the missing nodes back",
+            partitions.len(),
+            state.partitions().count(),
+            names[..names.len().min(NAMED_MAX)].join(", ")
+        );
+        Code::QuorumMissing.warn(text, "mks node list")
+    })
+}

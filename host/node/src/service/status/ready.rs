@@ -1,0 +1,57 @@
+//! Why a node is not ready.
+
+use super::nodes::SHOW_CLOCK;
+use crate::format::warning::{Code, SHOW_LOG, Warning};
+use crate::service::handle::Handle;
+use mks_logic::cluster::Standing;
+use std::sync::atomic::Ordering;
+
+/// Why load balancers should send this node no requests. `None`: it is ready.
+#[must_use]
+pub fn not_ready(handle: &Handle) -> Option<Warning> {
+    let (state, view, lifecycle) = (handle.state.load(), handle.view.load(), &handle.lifecycle);
+    let see_log = |code: Code, text: &str| Some(code.warn_on(handle.node, text, SHOW_LOG));
+    if lifecycle.drains() {
+        return see_log(Code::Stopping, "this node is stopping; it serves requests until node.drain_ms has passed");
+    }
+    let stays = state.members.get(&handle.node).is_some_and(|member| member.standing != Standing::Leaving);
+    if lifecycle.has_handed_over.load(Ordering::Relaxed) && !stays {
+        return see_log(Code::Stopping, "this node is leaving; it serves requests until node.drain_ms has passed");
+    }
+    if lifecycle.opened.get().is_none() {
+        let copying = lifecycle.copying.load();
+        return see_log(Code::StoreOpening, copying.as_deref().map_or("this node opens its store", String::as_str));
+    }
+    if state.cluster == 0 {
+        let text = "this node belongs to no cluster yet; it waits for the nodes of `cluster.join` to answer";
+        return see_log(Code::NoCluster, text);
+    }
+    if let Some((joined, expected)) = state.forming() {
+        let text = format!("the cluster is forming: {joined} of {expected} nodes have joined");
+        return Some(Code::Forming.warn(text, "mks node list"));
+    }
+    if !lifecycle.runs() {
+        let (records, about) = (lifecycle.digested.load(Ordering::Relaxed), handle.store_stats().records_estimate);
+        let text = format!(
+            "this node loads its digests, or computes them by reading every record once: {records} of about {about} \
+             records so far"
+        );
+        return see_log(Code::DigestsLoading, &text);
+    }
+    if view.incarnation.0 == 0 {
+        return Some(Code::NotAdmitted.warn("this node waits for the epoch log to admit it", "mks node list"));
+    }
+    if !view.hears_clocks {
+        let text = "this node waits for the clock of another node, to check its own";
+        return Some(Code::ClockUnchecked.warn(text, "mks node list"));
+    }
+    let off_ms = view.clock_off_ms?;
+    let text = format!(
+        "the clock of this node is {} ms {} those of most other nodes, the limit is {} ms. It accepts no writes from \
+         clients until its clock is right; check NTP",
+        off_ms.unsigned_abs(),
+        if off_ms < 0 { "behind" } else { "ahead of" },
+        handle.limits.clock_offset_max_ms
+    );
+    Some(Code::ClockWrong.warn_on(handle.node, text, SHOW_CLOCK))
+}

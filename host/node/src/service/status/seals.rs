@@ -1,0 +1,99 @@
+//! What tombstone GC waits for.
+
+use super::waits::named;
+use crate::format::warning::{Code, Warning};
+use crate::service::handle::Handle;
+use mks_logic::cluster::{Awaited, State};
+use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::node::Undrained;
+use std::collections::BTreeMap;
+
+/// Periodic epochs that tombstone GC usually lags behind. Members report an epoch two epochs later, restarted ones up
+/// to two later than that. Changes of the cluster begin many epochs within seconds, so those do not count.
+const LAG_USUAL: u64 = 8;
+
+/// The warning that tombstone GC has waited for unusually long. Partitions that move wait by design.
+pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
+    let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
+    let sealed = state.partitions().filter(stays).map(|partition| state.sealed(partition).epoch).min();
+    let sealed = sealed.unwrap_or(state.closed().epoch);
+    if state.periods_since(sealed) <= LAG_USUAL {
+        return None;
+    }
+    let lag = state.epoch.0.saturating_sub(sealed.0);
+    let waits = seal_waits(handle, state);
+    (!waits.is_empty()).then(|| {
+        let waits = waits.join("; ");
+        let text = format!("tombstone GC is stuck, {lag} epochs behind, so deleted data stays on disk: {waits}");
+        Code::TombstoneGcStuck.warn(text, "mks node list")
+    })
+}
+
+/// Texts about what tombstone GC waits for. Empty if it has done all that it can.
+#[must_use]
+pub fn seal_waits(handle: &Handle, state: &State) -> Vec<String> {
+    let view = handle.view.load();
+    let away = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let (closed, mut waits) = (state.closed().epoch, Vec::new());
+    let undrained = view.sealing.and_then(|sealing| sealing.undrained);
+    if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
+        return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
+    }
+    // Members can report the epoch before the previous one at most.
+    if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
+        let name = |node: NodeId| match undrained {
+            Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
+            _ => named(node, &away),
+        };
+        let nodes: Vec<String> = state.undrained().map(name).collect();
+        waits.push(format!(
+            "writes or hints of epoch {} may still be in flight on {}{}",
+            closed.0 + 1,
+            nodes.join(", "),
+            if state.undrained().any(&away) { "" } else { ". A restarted node reports two epochs later" }
+        ));
+    }
+    let (mut moving, mut left, mut open) = (0u32, BTreeMap::new(), BTreeMap::new());
+    for partition in state.partitions().filter(|partition| state.sealed(*partition).epoch < closed) {
+        let (counts, nodes): (&mut BTreeMap<NodeId, u32>, _) = match state.awaits(partition) {
+            Awaited::Change => {
+                moving += 1;
+                continue;
+            }
+            Awaited::Leftovers(nodes) => (&mut left, nodes),
+            Awaited::Owners(nodes) => (&mut open, nodes),
+            Awaited::Drained(_) => continue,
+        };
+        nodes.into_iter().for_each(|node| *counts.entry(node).or_default() += 1);
+    }
+    if moving > 0 {
+        waits.push(format!("{moving} partitions wait until the change that moves them has completed"));
+    }
+    for (node, count) in left {
+        let node = named(node, &away);
+        waits.push(format!(
+            "{count} partitions wait until {node} has deleted its old copies of partitions that it handed over \
+             (limits.move_keep_ms)"
+        ));
+    }
+    for (node, count) in open {
+        let node = named(node, &away);
+        waits.push(format!(
+            "{count} partitions wait for {node} to compare them with their other owners, up to epoch {}",
+            closed.0
+        ));
+    }
+    waits
+}
+
+/// Why this node has not finished an epoch.
+fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
+    match why {
+        Undrained::Off => "limits.tombstone_gc is off there".to_owned(),
+        Undrained::Young => format!("it started after epoch {epoch} had begun, and reports only later ones"),
+        Undrained::Writes => format!("writes of epoch {epoch} are in progress"),
+        Undrained::Hints(owner) => format!("it keeps hints of epoch {epoch} or earlier for {owner}"),
+        Undrained::Store => "its store failed".to_owned(),
+        Undrained::Said => "its report is not in the epoch log yet".to_owned(),
+    }
+}

@@ -1,0 +1,142 @@
+//! What a change of the members waits for, and for whom.
+
+use crate::format::warning::{Code, Warning};
+use crate::service::handle::Handle;
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
+use mks_logic::cluster::{Change, Copies, Member, Standing, State};
+use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::replica::moves::{MoveError, Phase, Way};
+use std::collections::BTreeMap;
+
+/// Partitions of this node that are named when they don't go on; the others seldom have another reason.
+const STUCK_SHOWN_MAX: usize = 3;
+
+/// Changes in progress and what they wait for. Empty if the cluster is as requested.
+#[must_use]
+pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
+    if state.ring.is_none() {
+        return Vec::new();
+    }
+    let view = handle.view.load();
+    let away = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let mut waits = Vec::new();
+    match &state.change {
+        Some(change) => {
+            waits.push(of_change(state, change, &away));
+            if state.is_unsettled() {
+                waits.push(format!("newer membership requests are queued behind change {}", change.id));
+            }
+        }
+        None if state.is_unsettled() => waits
+            .push("a membership change is about to begin: the leader of the epoch log computes the new owners".into()),
+        None => {}
+    }
+    waits.extend(state.wanted.iter().filter_map(|(id, wanted)| of_copies(state, *id, *wanted)));
+    let mut waits: Vec<_> = waits.into_iter().map(moving).collect();
+    waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &away)));
+    let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
+    let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
+    waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
+        let way = match one.way {
+            Way::In => "is not fetched by this node",
+            Way::Out => "is not handed over by this node",
+        };
+        let dead = match error {
+            MoveError::Unreachable(node) if away(node) => format!(": {}", named(node, &away)),
+            _ => String::new(),
+        };
+        Code::MoveFails.warn(format!("partition {} {way} yet: {error}{dead}", one.partition.0), "mks moves")
+    }));
+    waits
+}
+
+fn moving(text: String) -> Warning {
+    Code::Moving.warn(text, "mks moves --watch")
+}
+
+fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
+    let keyspace = state.keyspaces.get(&id)?;
+    let width = state.ring.as_ref()?.width();
+    let first = match &state.change {
+        Some(change) => format!("; it waits for change {}", change.id),
+        None if wanted.n > width => format!("; the ring has {width} owners per partition, and must become wider first"),
+        None => String::new(),
+    };
+    Some(format!("keyspace {:?} has {} copies per key and gets {}{first}", keyspace.name, keyspace.n, wanted.n))
+}
+
+fn of_change(state: &State, change: &Change, away: &dyn Fn(NodeId) -> bool) -> String {
+    let owns = |node: &NodeId| state.ring.as_ref().is_some_and(|ring| ring.owned_by(*node, RING_WIDTH_MAX) > 0);
+    if change.closing.is_some() {
+        let silent = state
+            .members
+            .iter()
+            .filter(|(node, member)| owns(node) && member.standing != Standing::Dead && !change.seen.contains(node));
+        let silent: Vec<String> = silent.map(|(node, _)| named(*node, away)).collect();
+        return format!(
+            "change {} is completing: it waits until enough of the previous owners have confirmed it; no confirmation \
+             yet from {}",
+            change.id,
+            silent.join(", ")
+        );
+    }
+    let mut gainers: BTreeMap<NodeId, u32> = BTreeMap::new();
+    for node in change.waits.values().flatten() {
+        *gainers.entry(*node).or_default() += 1;
+    }
+    let gainers: Vec<String> = gainers.iter().map(|(node, count)| format!("{} {count}", named(*node, away))).collect();
+    let copies = change.copies.iter().filter_map(|(id, copies)| {
+        let keyspace = state.keyspaces.get(id)?;
+        Some(format!(" (keyspace {:?} gets {} copies instead of {})", keyspace.name, copies.n, keyspace.n))
+    });
+    format!(
+        "change {}{}: {} of {} partitions still move; still to fetch: {}",
+        change.id,
+        copies.collect::<String>(),
+        change.waits.len(),
+        change.moving,
+        gainers.join(", ")
+    )
+}
+
+/// A member's name, with what keeps it from doing its part.
+pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
+    if away(node) {
+        format!("{node} (does not answer gossip; if it is lost for good: mks node leave {} --dead)", node.0)
+    } else {
+        node.to_string()
+    }
+}
+
+/// Why a member owns nothing, or is still there.
+fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
+    let owned = |ring: &mks_logic::cluster::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
+    let now = state.ring.as_ref().is_some_and(owned);
+    let next = state.change.as_ref().is_some_and(|change| owned(&change.next));
+    if now {
+        return None;
+    }
+    Some(match (member.standing, &state.change) {
+        (Standing::Joining, _) => {
+            let command = format!("mks node accept {}", node.0);
+            Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
+        }
+        (Standing::Up, Some(change)) if next => {
+            moving(format!("{node} owns nothing yet: change {} brings its share", change.id))
+        }
+        (Standing::Up, _) if state.is_unsettled() => {
+            moving(format!("{node} owns nothing yet: the next change brings its share"))
+        }
+        (Standing::Up, _) => Code::WeightTooSmall.warn(
+            format!("{node} owns nothing: its weight is too small for a single partition"),
+            format!("mks node weight {} 100", node.0),
+        ),
+        (Standing::Leaving, _) => {
+            let who = named(node, away);
+            moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
+        }
+        (Standing::Dead, _) => {
+            moving(format!("{node} was declared dead, and is removed when the change has completed"))
+        }
+    })
+}

@@ -1,0 +1,167 @@
+//! Serves one watch of a client: sends the polls of its [`Subscription`], and reserves memory for their pages.
+
+use crate::format::cursor;
+use crate::format::fault::{Fault, Reason};
+use crate::format::token::Seals;
+use crate::net::{Held, Unread};
+use crate::service::handle::Handle;
+use crate::service::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};
+use mks_logic::coordinator::subscription::{self, Subscription};
+use mks_logic::model::id::PartitionId;
+use mks_logic::model::time::MonoUs;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::operation::{Operation, OperationKind};
+use mks_logic::protocol::page::Listed;
+use mks_logic::protocol::request::Request;
+use mks_logic::protocol::watch::{Poll, Polled};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// The deadline of a poll. An owner without changes answers after half of it.
+const POLL_MS: u64 = 10_000;
+/// How long a poll is tried again. Then the watch ends, so that its client tries another node.
+const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(10));
+
+/// One message for the client: see `WatchResponse` in kv.proto.
+#[derive(Debug)]
+pub struct Notice {
+    /// The partition of the changes.
+    pub partition: PartitionId,
+    /// See [`Polled::changes`].
+    pub changes: Vec<Listed>,
+    /// Turns the causal contexts of the changes into tokens.
+    pub seals: Seals,
+    /// Continues the watch behind this message; empty: the last one stays.
+    pub token: Bytes,
+    /// See [`Polled::reset`].
+    pub reset: bool,
+    /// All cursors are live: see [`subscription::Notice::live`].
+    pub live: bool,
+    /// The memory of `changes`.
+    pub(crate) _room: Option<Held>,
+}
+
+/// Starts a watch with these first polls, one for each partition.
+///
+/// # Errors
+/// [`Reason::Busy`] when the node's clients watch too many partitions.
+pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
+    let Reader { caller, unread, stopping } = reader;
+    let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
+    let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
+        let max = handle.limits.watched_partitions_max;
+        let message = format!(
+            "the clients of this node would watch more than {max} partitions (limits.watched_partitions_max); the \
+             watch was not started. Ask another node, or raise the limit"
+        );
+        Fault::new(Reason::Busy, message)
+    })?;
+    let watch = Watch {
+        handle: Arc::new(handle.clone()),
+        subscription: Subscription::new(polls, 0),
+        began: Instant::now(),
+        running: FuturesUnordered::new(),
+        unread,
+    };
+    let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
+    Ok(caller.guard(reads, deliver(notices, place, stopping), |notice| &notice.changes))
+}
+
+/// The position of a poll in [`Subscription::polls`], its answer, and the memory of its changes.
+type Answered = Result<(usize, Polled, Option<Held>), Fault>;
+
+struct Watch {
+    handle: Arc<Handle>,
+    subscription: Subscription,
+    /// Time zero of the subscription.
+    began: Instant,
+    running: FuturesUnordered<BoxFuture<'static, Answered>>,
+    unread: Arc<Unread>,
+}
+
+impl Watch {
+    async fn next(&mut self) -> Result<Notice, Fault> {
+        let unread = Arc::clone(&self.unread);
+        // It keeps its place among other streams while polls answer.
+        let mut turn = pin!(unread.reserve_page());
+        loop {
+            while self.subscription.reads() > 0
+                && self.subscription.can_read()
+                && let Some(room) = unread.reserve_spare_page()
+            {
+                self.read_next(room);
+            }
+            let wake_us = self.subscription.next_wake();
+            tokio::select! {
+                biased;
+                room = &mut turn, if self.subscription.reads() == 0 && self.subscription.can_read() => {
+                    turn.set(unread.reserve_page());
+                    self.read_next(room);
+                }
+                answered = self.running.next(), if !self.running.is_empty() => {
+                    let (at, polled, room) = answered.ok_or_else(Fault::wrong_answer)??;
+                    let notice = self.subscription.answered(self.now_us(), at, polled);
+                    if self.subscription.polls()[at].waits {
+                        self.send(at, None);
+                    }
+                    if let Some(notice) = notice {
+                        return Ok(self.with_tokens(notice, room));
+                    }
+                }
+                () = sleep_until(self.began + Duration::from_micros(wake_us.unwrap_or(0))), if wake_us.is_some() => {
+                    if let Some(notice) = self.subscription.tick(self.now_us()) {
+                        return Ok(self.with_tokens(notice, None));
+                    }
+                }
+            }
+        }
+    }
+
+    fn now_us(&self) -> MonoUs {
+        self.began.elapsed().as_micros() as u64
+    }
+
+    fn read_next(&mut self, room: Held) {
+        if let Some(at) = self.subscription.next_read() {
+            self.send(at, Some(room));
+        }
+    }
+
+    fn request(&self, at: usize) -> Request {
+        let poll = Box::new(self.subscription.polls()[at].clone());
+        Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
+    }
+
+    /// Only a poll that reads needs `room`.
+    fn send(&self, at: usize, mut room: Option<Held>) {
+        let (handle, request) = (Arc::clone(&self.handle), self.request(at));
+        self.running.push(Box::pin(async move {
+            let call = call_patiently(&handle, &request, PATIENCE);
+            let answer = match &mut room {
+                Some(room) => read_into(room, Box::pin(call)).await,
+                None => call.await,
+            };
+            let Answer::Polled(polled) = answer? else { return Err(Fault::wrong_answer()) };
+            if let Some(room) = &mut room {
+                room.resize(polled.changes.iter().map(Listed::bytes).sum());
+            }
+            if polled.replayed_bytes > 0 {
+                handle.scans.pace().read(polled.replayed_bytes).await;
+            }
+            Ok((at, *polled, room))
+        }));
+    }
+
+    /// Encodes the resume token of a notice, and adds the signer of its causal contexts.
+    fn with_tokens(&self, notice: subscription::Notice, room: Option<Held>) -> Notice {
+        let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
+        let cluster = self.handle.state.load().cluster;
+        let token = if has_token { cursor::seal_watch(cluster, self.subscription.polls()) } else { Bytes::new() };
+        Notice { partition, changes, seals: self.handle.seals(&self.request(poll)), token, reset, live, _room: room }
+    }
+}
