@@ -1,16 +1,29 @@
-//! The modules of each host crate form a list, not a web: each imports only what stands above it in lib.rs.
+//! Modules form a list, not a web: each imports only the sibling modules that its parent declares before it.
+//!
+//! The rule holds for the top modules of all host crates, and at every depth of the logic and the server. A module may
+//! use what its parents define, and tests may use everything.
 
-use crate::{crates, product_code, read, root, rust_files};
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use crate::{crates, product_code, read, root};
+use std::collections::BTreeMap;
+use std::path::Path;
 
-/// The modules of a crate, in the order in which its lib.rs declares them. Those of tests are left out.
-fn declared(lib: &str) -> Vec<&str> {
+/// The crates in which the rule holds at every depth.
+const CHECKED_IN_DEPTH: [&str; 2] = ["host/logic", "host/node"];
+
+/// A path from the root of a crate, such as `["node", "jobs", "JobFor"]`.
+type ItemPath = Vec<String>;
+
+/// The product code of each module of a crate.
+type Modules = BTreeMap<ItemPath, String>;
+
+/// The child modules in the order of their declarations. Modules for tests are left out.
+fn declared(code: &str) -> Vec<&str> {
     let mut modules = Vec::new();
     let mut above = "";
-    for line in lib.lines() {
-        let declaration =
-            line.split_once("mod ").filter(|(visible, _)| matches!(*visible, "" | "pub " | "pub(crate) "));
+    for line in code.lines() {
+        let declaration = line
+            .split_once("mod ")
+            .filter(|(visible, _)| matches!(*visible, "" | "pub " | "pub(crate) " | "pub(super) "));
         let name = declaration.and_then(|(_, rest)| rest.strip_suffix(';'));
         modules.extend(name.filter(|_| above != "#[cfg(test)]"));
         above = line;
@@ -18,110 +31,111 @@ fn declared(lib: &str) -> Vec<&str> {
     modules
 }
 
-/// The names that `code` has after `parent`, such as `crate::`, alone or in a group.
-fn imported<'a>(code: &'a str, parent: &str) -> BTreeSet<&'a str> {
-    let mut names = BTreeSet::new();
-    for rest in code.split(parent).skip(1) {
-        match rest.strip_prefix('{') {
-            Some(group) => names.extend(heads(group)),
-            None => drop(names.insert(word(rest))),
-        }
+/// Reads a module and all modules below it.
+fn load(sources: &Path, module: &ItemPath, into: &mut Modules) {
+    let path = sources.join(module.join("/"));
+    let candidates = [path.join("lib.rs"), path.join("mod.rs"), path.with_extension("rs")];
+    let file = candidates.iter().find(|file| file.is_file()).unwrap_or_else(|| panic!("{path:?} has no file"));
+    let code = product_code(&read(file));
+    for child in declared(&code) {
+        load(sources, &[module.as_slice(), &[child.to_owned()]].concat(), into);
     }
-    names
+    into.insert(module.clone(), code);
 }
 
-/// The first name of each path in a group of imports whose brace is open.
-fn heads(group: &str) -> Vec<&str> {
-    let (mut depth, mut names) = (0, vec![word(group)]);
-    for (at, character) in group.char_indices() {
-        match character {
-            '{' => depth += 1,
-            '}' if depth == 0 => break,
-            '}' => depth -= 1,
-            ',' if depth == 0 => names.push(word(&group[at + 1..])),
-            _ => {}
-        }
-    }
-    names
-}
-
-fn word(text: &str) -> &str {
+/// Expands the path at the start of `text`, such as `a::{b, c::D}`, below `prefix`. Returns the text behind it.
+fn expand<'a>(text: &'a str, mut prefix: ItemPath, into: &mut Vec<ItemPath>) -> &'a str {
     let text = text.trim_start();
-    &text[..text.find(|character: char| !character.is_alphanumeric() && character != '_').unwrap_or(text.len())]
+    if let Some(mut rest) = text.strip_prefix('{') {
+        loop {
+            rest = expand(rest, prefix.clone(), into);
+            let Some(end) = rest.find([',', '}']) else { return "" };
+            let closes = rest[end..].starts_with('}');
+            rest = &rest[end + 1..];
+            if closes {
+                return rest;
+            }
+        }
+    }
+    let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len()));
+    match name {
+        "" => return rest,
+        "crate" => prefix.clear(),
+        "super" => drop(prefix.pop()),
+        "self" => {}
+        _ => prefix.push(name.to_owned()),
+    }
+    if let Some(rest) = rest.strip_prefix("::") {
+        return expand(rest, prefix, into);
+    }
+    into.push(prefix);
+    rest
 }
 
-/// Imports of `module` that do not stand above it. What lib.rs itself has stands below all modules.
-fn upward<'a>(order: &[&str], module: &str, code: &'a str) -> Vec<&'a str> {
-    let place = |name: &str| order.iter().position(|listed| *listed == name).unwrap_or(order.len());
-    // A group that ends with a comma has an empty name.
-    imported(code, "crate::").into_iter().filter(|name| !name.is_empty() && place(name) > place(module)).collect()
+/// All paths in the code of `module` that begin with one of these names, from the root of the crate.
+fn paths(module: &[String], code: &str, first_names: &[&str]) -> Vec<ItemPath> {
+    let mut paths = Vec::new();
+    for name in first_names {
+        let begins_path = |at: &usize| !code[..*at].ends_with(|c: char| c.is_alphanumeric() || "_:".contains(c));
+        for at in code.match_indices(&format!("{name}::")).map(|(at, _)| at).filter(begins_path) {
+            expand(&code[at..], module.to_vec(), &mut paths);
+        }
+    }
+    paths
 }
 
-/// The files of a top module, without its tests. The first one is the module itself.
-fn files_of(sources: &Path, module: &str) -> Vec<PathBuf> {
-    let directory = sources.join(module);
-    let mut files = vec![directory.with_extension("rs")];
-    files.retain(|file| file.is_file());
-    rust_files(&directory, &mut files);
-    files.retain(|file| !is_test(file.strip_prefix(sources).unwrap_or(file)));
-    files
-}
-
-/// Whether code names another top module without `crate::`.
-fn hides_order(order: &[&str], code: &str, sources: &Path, file: &Path) -> bool {
-    let directory = if file.ends_with("mod.rs") { file.parent().and_then(Path::parent) } else { file.parent() };
-    let parent = if directory == Some(sources) { "super::" } else { "super::super::" };
-    imported(code, parent).iter().any(|name| order.contains(name))
-}
-
-/// Imports of a crate that the order of its modules does not allow. Modules for tests are left out: the compiler keeps
-/// them out of the product.
-fn misplaced(name: &str, lib: &str, order: &[&str]) -> Vec<String> {
-    let sources = root().join(name).join("src");
-    let is_for_tests = |import: &&str| lib.contains(&format!("#[cfg(test)]\nmod {import};"));
+/// The imports that the order of their modules forbids, as text. Parents below `depth_max` are not checked.
+fn misplaced(modules: &Modules, depth_max: usize) -> Vec<String> {
     let mut wrong = Vec::new();
-    for module in order {
-        let files = files_of(&sources, module);
-        assert!(!files.is_empty(), "{name} declares {module}, which has no file");
-        for file in files {
-            let text = read(&file);
-            let code = product_code(&text);
-            let hidden = hides_order(order, &code, &sources, &file);
-            assert!(!hidden, "{}: write crate:: so that the order shows", file.display());
-            let imports = upward(order, module, &code).into_iter().filter(|import| !is_for_tests(import));
-            wrong.extend(imports.map(|import| format!("{name}: {module} imports {import}")));
+    for (module, code) in modules {
+        for import in paths(module, code, &["crate", "super"]) {
+            let depth = module.iter().zip(&import).take_while(|(own, other)| own == other).count();
+            let (Some(own), Some(name)) = (module.get(depth), import.get(depth)) else { continue };
+            let (parent, parent_code) = (&module[..depth], &modules[&module[..depth]]);
+            let order = declared(parent_code);
+            // An item that the parent takes from one of its children belongs to that child.
+            let from_children = paths(parent, parent_code, &order);
+            let source = from_children.iter().find(|path| path.last() == Some(name) && !order.contains(&name.as_str()));
+            let other = source.map_or(name, |path| &path[depth]);
+            let place = |name: &String| order.iter().position(|listed| listed == name);
+            if depth <= depth_max && place(other) > place(own) {
+                wrong.push(format!("{} imports {}", module.join("::"), import.join("::")));
+            }
         }
     }
     wrong
 }
 
 #[test]
-fn each_module_of_a_host_crate_imports_only_modules_above_it() {
-    let (mut modules, mut wrong) = (0, Vec::new());
+fn each_module_imports_only_the_siblings_that_are_declared_before_it() {
+    let (mut count, mut wrong) = (0, Vec::new());
     for name in crates().iter().filter(|name| name.starts_with("host/")) {
-        let lib = read(&root().join(name).join("src/lib.rs"));
-        let order = declared(&lib);
-        modules += order.len();
-        wrong.extend(misplaced(name, &lib, &order));
+        let mut modules = Modules::new();
+        load(&root().join(name).join("src"), &Vec::new(), &mut modules);
+        count += modules.len();
+        let depth_max = if CHECKED_IN_DEPTH.contains(&name.as_str()) { usize::MAX } else { 0 };
+        wrong.extend(misplaced(&modules, depth_max).into_iter().map(|import| format!("{name}: {import}")));
     }
-    assert!(modules > 100, "the modules were not found");
-    assert!(wrong.is_empty(), "these stand below, or are not modules, in lib.rs: {wrong:#?}");
-}
-
-/// Tests may look at everything.
-fn is_test(file: &Path) -> bool {
-    file.file_stem().is_some_and(|stem| stem == "tests") || file.components().any(|part| part.as_os_str() == "tests")
+    assert!(count > 300, "only {count} modules were found");
+    assert!(wrong.is_empty(), "declare the imported module earlier, or move the item: {wrong:#?}");
 }
 
 #[test]
-fn an_import_from_below_is_seen_in_every_form() {
-    let order = ["low", "middle", "high"];
-    assert_eq!(upward(&order, "middle", "use crate::low::A;\nuse crate::middle::b::C;"), [""; 0]);
-    assert_eq!(upward(&order, "middle", "use crate::high::A;"), ["high"]);
-    assert_eq!(upward(&order, "middle", "fn f() { crate::high() }"), ["high"]);
-    assert_eq!(upward(&order, "middle", "use crate::{low::{A, high}, other, high::B};"), ["high", "other"]);
-    assert_eq!(upward(&order, "low", "pub(crate) use crate::{\n    middle,\n    high,\n};"), ["high", "middle"]);
-    assert_eq!(upward(&order, "high", "use crate::Reexported;"), ["Reexported"]);
+fn an_import_from_a_later_sibling_is_found_in_every_form() {
+    let check = |code: &str, depth_max| {
+        let files = [
+            ("", "mod low;\nmod group;\nmod high;\n"),
+            ("group", "mod first;\nmod second;\npub use second::Late;\npub struct Shared;\n"),
+            ("group first", code),
+        ];
+        let module = |(path, code): (&str, &str)| (path.split_whitespace().map(String::from).collect(), code.into());
+        misplaced(&files.into_iter().map(module).collect(), depth_max).len()
+    };
+    assert_eq!(check("use crate::low::{A, high};\nuse super::Shared;\npub(super) fn f() {}", 9), 0);
+    assert_eq!(check("use crate::{low::{A, B}, high::{self as h, C},\n};", 9), 2);
+    assert_eq!(check("fn f() { super::super::high::g() }", 9), 1);
+    assert_eq!(check("use super::second::A;\nuse crate::group::Late;", 9), 2);
+    assert_eq!(check("use super::second::A;", 0), 0);
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //! A node derives rights from its latest state for each operation. It caches none, so a revocation needs no
 //! invalidation. The node verifies secrets and expiry times before it makes a [`Credential`].
 
-mod change;
 mod grant;
+mod change;
 
 pub use change::{AccessChange, UserChange};
 pub use grant::{Grant, Right, matches_pattern};

@@ -9,7 +9,7 @@
 //! it say that they hold it), *closing* (all that will be cut over is; old owners say that they have seen it), *ended*
 //! (one table).
 
-use super::{Copies, MEMBERS_MAX, Member, Refusal, State, check_zone};
+use super::{Copies, MEMBERS_MAX, Member, Refusal, Standing, State, check_zone};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -20,33 +20,6 @@ use serde::{Deserialize, Serialize};
 
 /// Nodes that left and are remembered, because their ids are never given to others.
 pub const REMOVED_MAX: usize = 65_536;
-
-/// The state of a membership.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum Standing {
-    /// The node has joined, and owns no data until an operator accepts it.
-    #[default]
-    Joining,
-    /// The node owns its share of the data, or will after the current change.
-    Up,
-    /// The node transfers its data to other nodes, and then leaves.
-    Leaving,
-    /// The node was declared dead. The others no longer wait for it.
-    Dead,
-}
-
-impl Standing {
-    /// Its name in texts and in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Joining => "joining",
-            Self::Up => "up",
-            Self::Leaving => "leaving",
-            Self::Dead => "dead",
-        }
-    }
-}
 
 /// A membership change that an operator requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -6,47 +6,12 @@
 //! the ring has places for waits for a wider ring, which is an ordinary change before it.
 
 use super::change::{Change, Tables, same};
-use super::{Keyspace, Refusal, State};
+use super::{Copies, Keyspace, Refusal, State};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
-
-/// How many owners each key of a keyspace has, and how many of them must answer.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub struct Copies {
-    /// Owners of each key.
-    pub n: u8,
-    /// Owners that must answer a read.
-    pub r: u8,
-    /// Owners that must hold a write before it is acknowledged.
-    pub w: u8,
-}
-
-impl Copies {
-    /// So many, with majorities: the usual ones.
-    #[must_use]
-    pub const fn usual(n: u8) -> Self {
-        Self { n, r: n / 2 + 1, w: n / 2 + 1 }
-    }
-
-    /// Whether every set of owners that acknowledged a write is met by every set that answers a read.
-    #[must_use]
-    pub const fn is_strict(self) -> bool {
-        self.r + self.w > self.n
-    }
-
-    /// Whether a keyspace may have other quorums of the same copies as soon as a node hears of them, one node before
-    /// the other: smaller ones. Whoever counts on W holders must find them also of what was written before. And a node
-    /// that has heard of nothing for long reads as before, however often quorums have changed since: so R never falls
-    /// short of what such a node asks, unless a change has shown that nobody does so any more.
-    #[must_use]
-    pub const fn may_become(self, then: Self) -> bool {
-        self.n == then.n && then.r <= self.r && then.w <= self.w
-    }
-}
 
 impl Keyspace {
     /// Its copies, in the table in force.

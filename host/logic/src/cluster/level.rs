@@ -3,8 +3,7 @@
 //! A release may know entries, rules for applying them, and stored forms that an older release can't read. They start
 //! only when every member supports them. The level says so: a number in the epoch log that only rises.
 
-use super::change::Standing;
-use super::{Applied, Entry, Member, Refusal, State};
+use super::{Applied, Entry, Member, Refusal, Standing, State};
 use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::format;

@@ -1,13 +1,74 @@
 //! What the state is made of: members and keyspaces, and what must be true of each.
 
 use super::names::{check_name, check_resolver_name};
-use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, Refusal, Standing, TTL_MS_MAX};
+use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, Refusal, TTL_MS_MAX};
 use crate::cluster::ring::WEIGHT_MAX;
 use crate::model::id::{Incarnation, NodeId};
 use crate::port::{Durability, Policy, ResolverHash, Role};
 use alloc::format;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
+
+/// The state of a membership.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Standing {
+    /// The node has joined, and owns no data until an operator accepts it.
+    #[default]
+    Joining,
+    /// The node owns its share of the data, or will after the current change.
+    Up,
+    /// The node transfers its data to other nodes, and then leaves.
+    Leaving,
+    /// The node was declared dead. The others no longer wait for it.
+    Dead,
+}
+
+impl Standing {
+    /// Its name in texts and in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Up => "up",
+            Self::Leaving => "leaving",
+            Self::Dead => "dead",
+        }
+    }
+}
+
+/// How many owners each key of a keyspace has, and how many of them must answer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Copies {
+    /// Owners of each key.
+    pub n: u8,
+    /// Owners that must answer a read.
+    pub r: u8,
+    /// Owners that must hold a write before it is acknowledged.
+    pub w: u8,
+}
+
+impl Copies {
+    /// So many, with majorities: the usual ones.
+    #[must_use]
+    pub const fn usual(n: u8) -> Self {
+        Self { n, r: n / 2 + 1, w: n / 2 + 1 }
+    }
+
+    /// Whether every set of owners that acknowledged a write is met by every set that answers a read.
+    #[must_use]
+    pub const fn is_strict(self) -> bool {
+        self.r + self.w > self.n
+    }
+
+    /// Whether a keyspace may have other quorums of the same copies as soon as a node hears of them, one node before
+    /// the other: smaller ones. Whoever counts on W holders must find them also of what was written before. And a node
+    /// that has heard of nothing for long reads as before, however often quorums have changed since: so R never falls
+    /// short of what such a node asks, unless a change has shown that nobody does so any more.
+    #[must_use]
+    pub const fn may_become(self, then: Self) -> bool {
+        self.n == then.n && then.r <= self.r && then.w <= self.w
+    }
+}
 
 /// Where a member listens. Addresses are `host:port`; all are empty while another member has one that it had.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -30,9 +30,9 @@
 //!
 //! Nothing here depends on the order of the candidates, on a clock, or on a random number: ties fall by hash.
 
+mod share;
 mod order;
 mod place;
-mod share;
 #[cfg(test)]
 mod tests;
 

@@ -1,8 +1,7 @@
 //! Which members vote in the epoch log: a pure function of the state and of who answers, so that every leader strives
 //! for the same voters.
 
-use super::change::Standing;
-use super::{Member, State};
+use super::{Member, Standing, State};
 use crate::model::id::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -26,9 +26,9 @@
 //! one of few records it is as little as those (`part`). A page or delta whose checksum fails is not believed: then
 //! the sums are recomputed from the records.
 
-mod codec;
-mod page;
 mod part;
+mod page;
+mod codec;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -53,10 +53,9 @@ use jobs::{JobFor, Jobs};
 use peers::Peer;
 use requests::dedup::{Claims, RecallOp};
 use requests::plugin::GuestOp;
-pub use requests::read_repair::Cause;
 use requests::read_repair::Repairs;
 use serial::Serial;
-pub use stats::{Figures, HintDropped, Load};
+pub use stats::{Cause, Figures, HintDropped, Load};
 
 /// What a node is made of, besides what the world tells it later.
 #[derive(Clone, Debug)]

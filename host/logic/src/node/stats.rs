@@ -1,6 +1,5 @@
 //! What a node tells of its work in numbers.
 
-use super::Cause;
 use crate::cluster::gossip::Dropped;
 
 /// Figures since the start, for metrics.
@@ -89,6 +88,38 @@ impl HintDropped {
             Self::Damaged => "damaged",
             Self::Refused => "refused",
             Self::Removed => "removed",
+        }
+    }
+}
+
+/// Why an owner was given something that it lacked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// A read found that a peer held other versions.
+    Stale,
+    /// A read found that a peer held nothing of the key.
+    Absent,
+    /// A read found that this node's own disk was behind.
+    OwnDisk,
+    /// It was away when this node coordinated the write, or stood in for it.
+    Hint,
+    /// A comparison of this node's own found a difference, on either side.
+    Sync,
+}
+
+impl Cause {
+    /// All causes, in the order of the figures.
+    pub const ALL: [Self; 5] = [Self::Stale, Self::Absent, Self::OwnDisk, Self::Hint, Self::Sync];
+
+    /// For people and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Stale => "stale",
+            Self::Absent => "absent",
+            Self::OwnDisk => "own_disk",
+            Self::Hint => "hint",
+            Self::Sync => "sync",
         }
     }
 }

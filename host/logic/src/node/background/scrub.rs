@@ -3,9 +3,9 @@
 //!
 //! The [`Scrubber`] decides, `schedule` says what is done when, and `actions` is how the node does it.
 
+mod fetch;
 mod actions;
 mod faults;
-mod fetch;
 mod schedule;
 #[cfg(test)]
 mod tests;

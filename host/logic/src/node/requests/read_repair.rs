@@ -9,43 +9,11 @@ use crate::coordinator::get::Repair;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::MonoUs;
 use crate::node::owner::WriteAsked;
-use crate::node::{JobFor, Kind, Node, Op, Step};
+use crate::node::{Cause, JobFor, Kind, Node, Op, Step};
 use crate::port::Durability;
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-
-/// Why an owner was given something that it lacked.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Cause {
-    /// A read found that a peer held other versions.
-    Stale,
-    /// A read found that a peer held nothing of the key.
-    Absent,
-    /// A read found that this node's own disk was behind.
-    OwnDisk,
-    /// It was away when this node coordinated the write, or stood in for it.
-    Hint,
-    /// A comparison of this node's own found a difference, on either side.
-    Sync,
-}
-
-impl Cause {
-    /// All causes, in the order of the figures.
-    pub const ALL: [Self; 5] = [Self::Stale, Self::Absent, Self::OwnDisk, Self::Hint, Self::Sync];
-
-    /// For people and metrics.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Stale => "stale",
-            Self::Absent => "absent",
-            Self::OwnDisk => "own_disk",
-            Self::Hint => "hint",
-            Self::Sync => "sync",
-        }
-    }
-}
 
 /// Repairs that were sent and not answered yet.
 #[derive(Debug, Default)]

@@ -3,8 +3,6 @@
 mod list;
 mod sync;
 
-pub(super) use list::{span_from_wire, span_to_wire};
-
 use super::forward;
 use bytes::Bytes;
 use mks_logic::cluster::TableDigest;

@@ -1,7 +1,7 @@
 //! A client's request on its way to a node that owns the key, and the reply on its way back. Nothing is lost: the
 //! client hears the same whichever node it asked.
 
-use super::convert::{span_from_wire, span_to_wire};
+use super::span::{span_from_wire, span_to_wire};
 use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
@@ -342,7 +342,7 @@ fn show(number: u32) -> Result<Show, Malformed> {
 }
 
 fn span(wire: Option<WireSpan>) -> Result<Span, Malformed> {
-    span_from_wire(wire).map_err(|error| Malformed(error.to_string()))
+    span_from_wire(wire).map_err(malformed)
 }
 
 fn wire_cursor(cursor: &Cursor) -> Bytes {

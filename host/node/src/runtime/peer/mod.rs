@@ -4,13 +4,14 @@
 //! between protobuf and `logic::message` is in `convert`.
 
 pub mod clocks;
-pub mod convert;
+mod span;
 pub mod forward;
+pub mod convert;
+mod trust;
 mod dial;
 mod link;
 mod own_port;
 mod server;
-mod trust;
 mod wire;
 
 pub use link::{Link, LinkParts};

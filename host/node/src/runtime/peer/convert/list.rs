@@ -1,23 +1,13 @@
 //! Pages of records, between `logic` and protobuf.
 
 use super::{Malformed, refused_from_wire, refused_to_wire};
+use crate::runtime::peer::span::{span_from_wire, span_to_wire};
 use mks_logic::cluster::TableDigest;
-use mks_logic::model::id::{Epoch, KeyspaceId, PartitionId};
+use mks_logic::model::id::Epoch;
 use mks_logic::model::record::Record;
 use mks_logic::protocol::message::PageOutcome;
-use mks_logic::protocol::page::{Page, PageAsk, Row, Span, print};
+use mks_logic::protocol::page::{Page, PageAsk, Row, print};
 use mks_proto::v1::{self as wire, listed};
-
-pub(in crate::runtime::peer) fn span_to_wire(span: Span) -> wire::Span {
-    let Span { keyspace, partition, start, end, reverse } = span;
-    wire::Span { keyspace: keyspace.0, partition: partition.0.into(), start, end, reverse }
-}
-
-pub(in crate::runtime::peer) fn span_from_wire(span: Option<wire::Span>) -> Result<Span, Malformed> {
-    let wire::Span { keyspace, partition, start, end, reverse } = span.ok_or(Malformed("a page without its span"))?;
-    let partition = PartitionId(u16::try_from(partition).map_err(|_| Malformed("an impossible partition"))?);
-    Ok(Span { keyspace: KeyspaceId(keyspace), partition, start, end, reverse })
-}
 
 pub(super) fn ask_to_wire(epoch: Epoch, table: TableDigest, ask: PageAsk) -> wire::List {
     let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
@@ -27,7 +17,7 @@ pub(super) fn ask_to_wire(epoch: Epoch, table: TableDigest, ask: PageAsk) -> wir
 
 pub(super) fn ask_from_wire(ask: wire::List) -> Result<PageAsk, Malformed> {
     let wire::List { span, records_max, bytes_max, known, scans, .. } = ask;
-    Ok(PageAsk { span: span_from_wire(span)?, records_max, bytes_max, known, only: None, scans })
+    Ok(PageAsk { span: span_from_wire(span).map_err(Malformed)?, records_max, bytes_max, known, only: None, scans })
 }
 
 pub(super) fn outcome_to_wire(outcome: PageOutcome) -> wire::Listed {
@@ -58,10 +48,11 @@ pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Mal
 
 #[cfg(test)]
 pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::protocol::message::Message> {
-    use mks_logic::model::id::{Dot, Incarnation, NodeId};
+    use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId, PartitionId};
     use mks_logic::model::time::Hlc;
     use mks_logic::model::version::{Version, value_digest};
     use mks_logic::protocol::message::{Message, Refused};
+    use mks_logic::protocol::page::Span;
     let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
     let version = Version { dot, written: Hlc(4), epoch: Epoch(5), expires_ms: 6, digest, value: Some("v".into()) };
     let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
