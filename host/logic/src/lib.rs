@@ -1,10 +1,12 @@
-//! What a node of my-key-store decides.
+//! The logic of a my-key-store node, as deterministic state machines without I/O (sans-I/O).
 //!
-//! **What is absent:** a clock, a socket, a disk, a thread, a log line, a random hash order. The crate is `no_std`,
-//! so the compiler itself keeps it so. Time and seeds are arguments; the world enters as [`event::Input`] and leaves
-//! as [`event::Effect`]. Whoever runs it (the node's pump, a test, a simulator) supplies the two ports in [`port`].
+//! The crate has no clock, socket, disk, thread, logging or random hash order. It is `no_std`, so the compiler enforces
+//! this. Time and random seeds are arguments. Events enter as [`protocol::event::Input`], and actions leave as
+//! [`protocol::event::Effect`]. The caller (the node's event loop, a test or the simulator) implements the traits in
+//! [`port`].
 //!
-//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+//! The modules are listed from the lowest layer to the highest. Each module imports only modules that are listed before
+//! it, and a test checks this order.
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

@@ -1,4 +1,4 @@
-//! Doubles of the ports, and builders of what tests need again and again. Only compiled for tests.
+//! Test doubles for the traits in [`crate::port`], and builders for common test data.
 
 use crate::cluster::ring::{Candidate, Ring};
 use crate::cluster::{Addresses, Keyspace, Member, Standing, State};
@@ -22,23 +22,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-/// Few partitions, so that a handful of keys shares some of them.
+/// Few partitions, so that even a handful of keys share partitions.
 pub(crate) const PARTITION_BITS: u8 = 4;
 
-/// A keyspace settled by last-write-wins.
+/// A last-write-wins keyspace.
 pub(crate) const LWW: KeyspaceId = KeyspaceId(1);
-/// A keyspace settled by first-write-wins.
+/// A first-write-wins keyspace.
 pub(crate) const FIRST: KeyspaceId = KeyspaceId(2);
 
 /// A causal keyspace that keeps siblings.
 pub(crate) const CARTS: KeyspaceId = KeyspaceId(3);
-/// A keyspace with one copy, as far as a disk is told.
+/// A keyspace with N = 1. It exists only in [`COPIES`], not in the cluster state.
 pub(crate) const ALONE: KeyspaceId = KeyspaceId(4);
-/// A keyspace whose values are [`Tallies`].
+/// A keyspace of the data type [`Tallies`].
 pub(crate) const TALLIES: KeyspaceId = KeyspaceId(5);
-/// A causal keyspace whose siblings are merged for readers: all values, one after the other.
+/// A causal keyspace whose resolver concatenates the values of siblings on read.
 pub(crate) const UNIONS: KeyspaceId = KeyspaceId(6);
-/// A keyspace whose values are sets of words, joined as soon as they meet; a delete is for good.
+/// A keyspace whose values are sets of words, united on write. A delete always wins.
 pub(crate) const WORDS: KeyspaceId = KeyspaceId(7);
 
 pub(crate) const LWW_CODE: ResolverHash = ResolverHash([1; 32]);
@@ -48,11 +48,11 @@ pub(crate) const TALLY_CODE: ResolverHash = ResolverHash([4; 32]);
 pub(crate) const UNION_CODE: ResolverHash = ResolverHash([5; 32]);
 pub(crate) const WORDS_CODE: ResolverHash = ResolverHash([6; 32]);
 
-/// A disk in memory that can lose power, fill up, and tell what it was asked.
+/// An in-memory store that simulates power cuts and a full disk, and counts its batches, fsyncs and scanned keys.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     platter: Mutex<Platter>,
-    /// Gone with the process. Read from the platter when somebody asks.
+    /// The in-memory digest table. A restart drops it, and the next use reloads it from the stored data.
     digests: Mutex<Option<DigestTable>>,
     mints: Mints,
     scanned: AtomicU64,
@@ -65,7 +65,7 @@ struct Platter {
     broken: Option<StoreError>,
     takes_no_new_keys: bool,
     stats: StoreStats,
-    /// Few slots, so that keys push each other out. Gone with the process.
+    /// The metadata cache, with few slots so that keys evict each other. A restart drops it.
     outlines: Option<OutlineTable>,
 }
 
@@ -94,7 +94,7 @@ impl Outlines for Disk {
     }
 }
 
-/// Copies of the records of all keyspaces, as far as a disk is told.
+/// The replication factor N of each test keyspace, for the digest table of a [`Disk`].
 pub(crate) const COPIES: [(KeyspaceId, u8); 7] =
     [(LWW, 3), (FIRST, 2), (CARTS, 3), (ALONE, 1), (TALLIES, 3), (UNIONS, 3), (WORDS, 3)];
 
@@ -105,13 +105,13 @@ impl HoldsDigests for Disk {
 }
 
 impl Disk {
-    /// What the sums of this disk say now.
+    /// Runs `ask` on the disk's digest table, which is loaded first if necessary.
     pub(crate) fn digests<T>(&self, ask: impl FnOnce(&mut DigestTable) -> T) -> T {
         let mut digests = self.digests.lock().unwrap();
         ask(digests.get_or_insert_with(|| DigestTable::open(self, COPIES).unwrap()))
     }
 
-    /// What they must say.
+    /// Recomputes the digests from the records, as the expected value for [`Self::digests`].
     pub(crate) fn recomputed(&self) -> DigestTable {
         recompute(self, COPIES.into()).unwrap()
     }
@@ -120,7 +120,7 @@ impl Disk {
         self.platter.lock().unwrap()
     }
 
-    /// The ports of an owner whose store and memory this is.
+    /// The ports of an owner that uses this disk as its store and caches.
     pub(crate) fn ports<'a>(&'a self, resolve: &'a dyn Resolve) -> Ports<'a> {
         Ports {
             store: self,
@@ -133,23 +133,23 @@ impl Disk {
         }
     }
 
-    /// From now on every change fails with this error, until `None` mends the disk.
+    /// Makes every batch fail with `error`. `None` clears the fault.
     pub(crate) fn fail(&self, error: Option<StoreError>) {
         self.platter().broken = error;
     }
 
-    /// From now on there is room for records and hints of the keys that are there, and no others.
+    /// Simulates a nearly full disk: a batch fails if it adds a record or a hint under a new key.
     pub(crate) fn take_no_new_keys(&self) {
         self.platter().takes_no_new_keys = true;
     }
 
-    /// The process starts anew: what it remembered is gone.
+    /// Simulates a restart of the process, which drops the metadata cache and the digest table.
     pub(crate) fn restart(&self) {
         self.platter().outlines = None;
         *self.digests.lock().unwrap() = None;
     }
 
-    /// What was not synced is gone.
+    /// Simulates a power cut, which loses all writes that were not synced.
     pub(crate) fn lose_power(&self) {
         let mut platter = self.platter();
         platter.now = platter.synced.clone();
@@ -158,17 +158,17 @@ impl Disk {
         *self.digests.lock().unwrap() = None;
     }
 
-    /// Keys that scans have visited.
+    /// The number of keys that scans have visited.
     pub(crate) fn scanned(&self) -> u64 {
         self.scanned.load(Relaxed)
     }
 
-    /// The record of `key`, also when the disk fails.
+    /// The stored record of `key`, even if the disk is set to fail.
     pub(crate) fn record(&self, key: &Key) -> Record {
         self.decode(&self.platter().now, key)
     }
 
-    /// The record of `key` that a power cut would leave.
+    /// The record of `key` that would survive a power cut.
     pub(crate) fn synced_record(&self, key: &Key) -> Record {
         self.decode(&self.platter().synced, key)
     }
@@ -178,14 +178,14 @@ impl Disk {
         Record::decode(&bytes.cloned().unwrap_or_default()).unwrap()
     }
 
-    /// Names and bytes of the hints.
+    /// The ids and the encoded values of the stored hints.
     pub(crate) fn hints(&self) -> Vec<(HintId, Bytes)> {
         let platter = self.platter();
         let hints = platter.now.iter().filter(|((table, _), _)| *table == Table::Hints);
         hints.map(|((_, key), value)| (HintId::from_engine_key(key).unwrap(), value.clone())).collect()
     }
 
-    /// Overwrites the stored bytes of `key`, and nobody remembers what they were.
+    /// Corrupts the stored record of `key`, and clears the metadata cache.
     pub(crate) fn damage(&self, key: &Key) {
         let at = (Table::Records, key.engine_key(PARTITION_BITS).into());
         let mut platter = self.platter();
@@ -205,7 +205,7 @@ impl Read for Disk {
         let of = |((t, key), value): (&(Table, Bytes), &Bytes)| {
             (*t == table && within(key)).then(|| (key.clone(), value.clone()))
         };
-        // A visitor may ask the disk something.
+        // Collect first and release the lock, because the visitor may read from the disk.
         let found: Vec<_> = self.platter().now.range(from..).map_while(of).collect();
         for (key, value) in found {
             self.scanned.fetch_add(1, Relaxed);
@@ -230,7 +230,7 @@ impl Store for Disk {
             _ => false,
         };
         if platter.takes_no_new_keys && batch.iter().any(is_new) {
-            return Err(StoreError::Full("no room for another key".into()));
+            return Err(StoreError::Full("no space for another key".into()));
         }
         platter.stats.batches += 1;
         for change in batch {
@@ -261,20 +261,20 @@ impl Store for Disk {
     }
 }
 
-/// Native stand-ins for the resolver components.
+/// A native test double for the resolver plugins. Each variant selects a behaviour.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Rules {
-    /// Settle as the keyspace asks.
+    /// Resolves conflicts by the rule of the keyspace.
     Work,
     /// Every call fails.
     Fail,
-    /// Every answer names a row that is not there.
+    /// Every result has a row index that is out of range.
     Nonsense,
-    /// One verdict too few.
+    /// Returns one verdict too few, or a merge that keeps no version.
     Short,
-    /// This node has no code at all.
+    /// This node has no plugins.
     Lack,
-    /// This node has no memory to run it.
+    /// This node has no memory for a plugin instance.
     NoRoom,
 }
 
@@ -329,7 +329,7 @@ fn words(siblings: &Siblings) -> Merged {
     Merged::Value(words.into_iter().collect::<Vec<_>>().join(&b' ').into())
 }
 
-/// A data type of lines, one for each operation: who did it, and the operation.
+/// A test data type: a grow-only set with one line for each operation, which has the dot and the operation's text.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tallies;
 
@@ -337,7 +337,7 @@ impl Tallies {
     fn lines(states: &[Bytes]) -> Result<BTreeSet<Vec<u8>>, TypeError> {
         let bad = |state: &Bytes| state.starts_with(b"no state");
         if states.iter().any(bad) {
-            return Err(TypeError::Failed("that is no state".into()));
+            return Err(TypeError::Failed("invalid state".into()));
         }
         let lines = |state: &Bytes| state.split(|b| *b == b'\n').map(<[u8]>::to_vec).collect::<Vec<_>>();
         Ok(states.iter().flat_map(lines).collect())
@@ -383,7 +383,7 @@ pub(crate) fn key(name: &str) -> Key {
     Key { keyspace: LWW, partition_key: Bytes::copy_from_slice(name.as_bytes()), sort_key: Bytes::new() }
 }
 
-/// The `counter`th write of `node`.
+/// The version of write number `counter` of `node`.
 pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>) -> Version {
     Version {
         dot: Dot { node: NodeId(node), incarnation: Incarnation(node), counter },
@@ -395,7 +395,7 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
     }
 }
 
-/// A fresh, synced write of the last-write-wins keyspace.
+/// A job for a client's write to the last-write-wins keyspace, with `Sync` durability.
 pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
     let policy = Policy { resolver: LWW_CODE, causal: false, role: Role::Resolver };
@@ -416,9 +416,9 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     }
 }
 
-/// A formed cluster of the nodes 1 to `nodes`, with all keyspaces, `n` copies and quorums of `r` and `w`.
+/// The state of a formed cluster of the nodes 1 to `nodes`. Its test keyspaces have the given N, R and W.
 ///
-/// Node `i` is in its opening `i`, which has incarnation `i`.
+/// Node `i` has boot id `i` and incarnation `i`.
 pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
     let member = |i: u64| Member {
         directory: u128::from(i),
@@ -469,19 +469,19 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
     }
 }
 
-/// Who owns `key` there.
+/// The owners of `key` in `state`.
 pub(crate) fn owners(state: &State, key: &Key) -> Vec<NodeId> {
     let keyspace = &state.keyspaces[&key.keyspace];
     state.owners(key.place(state.partition_bits).partition, keyspace.n).to_vec()
 }
 
-/// A node that does not own `key` there.
+/// A member that does not own `key` in `state`.
 pub(crate) fn stranger(state: &State, key: &Key) -> NodeId {
     let owners = owners(state, key);
     *state.members.keys().find(|id| !owners.contains(id)).unwrap()
 }
 
-/// The end of a job that changed no key, for tests that play the disk themselves.
+/// The completion of a job that changed no key, for tests that simulate the disk themselves.
 pub(crate) const fn done(job: JobId, outcome: Outcome) -> Input {
     Input::Done(Done { job, outcome, changed: Vec::new(), damaged: None })
 }

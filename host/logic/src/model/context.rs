@@ -1,28 +1,26 @@
-//! Which writes of a key are known: exact sets of dots, as small as the gaps in them allow.
+//! Causal contexts: exact sets of dots, stored as ranges of counters.
 //!
-//! The textbooks keep a version vector (the highest counter of each actor) and beside it a cloud of single dots for
-//! what lies beyond a gap (Preguiça et al., "Dotted version vectors", 2012). Here it is one thing: per actor the
-//! *spans* of counters that are in the set. A vector is one span per actor, a dot beyond a gap is a span of its own,
-//! and a set without one dot, which a vector can't say at all and a cloud only dot by dot, costs one span more.
+//! The usual representation is a version vector, with the highest counter of each actor, plus single dots beyond a gap
+//! (Preguiça et al., "Dotted version vectors", 2012). This module stores *spans* of consecutive counters for each actor
+//! instead. A version vector takes one span per actor, and a dot beyond a gap takes its own span. Removing one dot from
+//! the middle adds one span. A version vector can't express such a set, and a dot cloud must list it dot by dot.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
-/// Most spans of one context: beyond it writes of the key are refused. A key costs one span for each opening of each
-/// node that coordinated writes of it, and one for each gap.
+/// Maximum number of spans in a context. Owners reject writes that would exceed it. A key needs one span for each
+/// incarnation of each node that coordinated its writes, and one for each gap.
 pub const SPANS_MAX: usize = 4_096;
 
-/// Neighbouring counters of one actor, both ends included.
+/// An inclusive range of the counters of one actor (a node in one incarnation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
     /// The coordinator of the writes.
     pub node: NodeId,
-    /// The opening of its data directory.
+    /// The coordinator's incarnation.
     pub incarnation: Incarnation,
-    /// The first counter.
     pub first: u64,
-    /// The last one.
     pub last: u64,
 }
 
@@ -31,7 +29,7 @@ impl Span {
         (self.node, self.incarnation)
     }
 
-    /// True when `next`, which does not come before it, leaves no gap after it.
+    /// Whether `next` overlaps this span or directly follows it. `next` must not sort before this span.
     fn meets(&self, next: &Self) -> bool {
         self.actor() == next.actor() && next.first <= self.last.saturating_add(1)
     }
@@ -43,63 +41,62 @@ impl From<Dot> for Span {
     }
 }
 
-/// A set of dots. Empty costs nothing: no allocation, and no byte where records are stored.
+/// A causal context: a set of dots. An empty context allocates nothing, and takes no space in a stored record.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Context {
-    /// In order, with gaps between those of one actor: equal sets are equal bytes.
+    /// Sorted, and spans of one actor never touch. This canonical form gives equal sets equal encodings.
     spans: Vec<Span>,
 }
 
-/// Bytes that are no context.
+/// The error for bytes that are not a valid encoding of a context.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the causal context is truncated or malformed")]
 pub struct MalformedContext;
 
 impl Context {
-    /// True when no dot is in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// True when it has more spans than are allowed.
+    /// Whether the context has more than [`SPANS_MAX`] spans.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.spans.len() > SPANS_MAX
     }
 
-    /// Its spans, in order.
+    /// The spans, sorted by actor and counter.
     #[must_use]
     pub fn spans(&self) -> &[Span] {
         &self.spans
     }
 
-    /// Bytes that it costs where records are stored or sent, about.
+    /// The approximate encoded size of the context, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         16 * self.spans.len()
     }
 
-    /// True when this dot is in it.
+    /// Whether the context contains `dot`.
     #[must_use]
     pub fn covers(&self, dot: Dot) -> bool {
         self.spans_around(&Span::from(dot))
     }
 
-    /// True when one of its spans has all of this one.
+    /// Whether the context contains every dot of `inner`.
     fn spans_around(&self, inner: &Span) -> bool {
         let at = self.spans.partition_point(|s| (s.actor(), s.first) <= (inner.actor(), inner.first));
         let before = at.checked_sub(1).map(|at| self.spans[at]);
         before.is_some_and(|s| s.actor() == inner.actor() && inner.last <= s.last)
     }
 
-    /// True when every dot of `other` is in it.
+    /// Whether the context is a superset of `other`.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
         other.spans.iter().all(|span| self.spans_around(span))
     }
 
-    /// The highest counter of an actor, if there is any.
+    /// The highest counter that the context has for an actor.
     #[must_use]
     pub fn highest(&self, node: NodeId, incarnation: Incarnation) -> Option<u64> {
         let at = self.spans.partition_point(|s| s.actor() <= (node, incarnation));
@@ -107,7 +104,6 @@ impl Context {
         last.filter(|s| s.actor() == (node, incarnation)).map(|s| s.last)
     }
 
-    /// Puts one dot in.
     pub fn add(&mut self, dot: Dot) {
         if !self.covers(dot) {
             let span = Span::from(dot);
@@ -117,7 +113,7 @@ impl Context {
         }
     }
 
-    /// Puts all dots of `other` in. True when that changed something.
+    /// Adds all dots of `other`. Returns whether the context changed.
     pub fn unite(&mut self, other: &Self) -> bool {
         if self.includes(other) {
             return false;
@@ -128,7 +124,7 @@ impl Context {
         true
     }
 
-    /// Makes one span of those that touch or overlap. They are in order.
+    /// Merges spans that touch or overlap. The spans must be sorted.
     fn close_gaps(&mut self) {
         self.spans.dedup_by(|next, before| {
             let meets = before.meets(next);
@@ -139,7 +135,8 @@ impl Context {
         });
     }
 
-    /// Appends the byte form: varint count, then per span varint node, incarnation, first counter, further counters.
+    /// Appends the encoding as varints: the number of spans, then each span's node, incarnation, `first` and `last -
+    /// first`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.spans.len() as u64);
         for span in &self.spans {
@@ -150,7 +147,7 @@ impl Context {
         }
     }
 
-    /// The byte form alone.
+    /// Encodes the context into a new buffer.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(1 + self.bytes());
@@ -158,10 +155,10 @@ impl Context {
         out.into()
     }
 
-    /// Takes a byte form from the front of `bytes`. Only the one form that [`Self::encode`] gives is taken.
+    /// Decodes a context from the front of `bytes`. Accepts only the canonical form that [`Self::encode`] produces.
     ///
     /// # Errors
-    /// [`MalformedContext`]; whatever the bytes are, there is no panic and no allocation beyond their own size.
+    /// [`MalformedContext`] for any other bytes. No input causes a panic or an allocation beyond its own size.
     pub fn decode(bytes: &mut Bytes) -> Result<Self, MalformedContext> {
         let mut spans: Vec<Span> = Vec::new();
         for _ in 0..get_varint(bytes)? {
@@ -177,10 +174,10 @@ impl Context {
         Ok(Self { spans })
     }
 
-    /// Reads a byte form that has nothing after it.
+    /// Decodes a context that fills all of `bytes`.
     ///
     /// # Errors
-    /// [`MalformedContext`], also for what is too large.
+    /// [`MalformedContext`] if the encoding is invalid, has trailing bytes, or has more than [`SPANS_MAX`] spans.
     pub fn from_bytes(mut bytes: Bytes) -> Result<Self, MalformedContext> {
         let context = Self::decode(&mut bytes)?;
         if bytes.has_remaining() || context.is_too_large() { Err(MalformedContext) } else { Ok(context) }
@@ -203,7 +200,7 @@ impl FromIterator<Span> for Context {
     }
 }
 
-/// Appends a number, seven bits to the byte, the low ones first.
+/// Appends an unsigned LEB128 varint: seven bits per byte, least significant first.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.put_u8(value as u8 | 0x80);
@@ -212,7 +209,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.put_u8(value as u8);
 }
 
-/// Takes a number from the front.
+/// Reads an unsigned LEB128 varint from the front of `bytes`.
 pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, MalformedContext> {
     let mut value = 0u64;
     for shift in (0..64).step_by(7) {
@@ -223,7 +220,7 @@ pub(crate) fn get_varint(bytes: &mut Bytes) -> Result<u64, MalformedContext> {
         }
         value |= part << shift;
         if byte & 0x80 == 0 {
-            // A last byte of nothing makes a second form of a number that has one already.
+            // Reject a trailing zero byte, so that each number has only one encoding.
             return if byte == 0 && shift > 0 { Err(MalformedContext) } else { Ok(value) };
         }
     }
@@ -240,7 +237,7 @@ mod tests {
         Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter }
     }
 
-    /// Few enough for neighbours and gaps.
+    /// Draws dots from a small range, so that sets have both adjacent counters and gaps.
     fn dots() -> impl Strategy<Value = BTreeSet<Dot>> {
         prop::collection::btree_set((1u64..3, 1u64..3, 0u64..12).prop_map(dot), 0..24)
     }
@@ -250,7 +247,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a plain set of dots.
+        /// Compares `Context` with a `BTreeSet` of dots as the model.
         #[test]
         fn a_context_is_a_set_of_dots(a in dots(), b in dots()) {
             let (mut united, other): (Context, Context) = (a.iter().copied().collect(), b.iter().copied().collect());
@@ -268,9 +265,9 @@ mod tests {
             }
         }
 
-        /// Whatever the way to a set, its bytes are the same: digests of records depend on it.
+        /// The encoding must not depend on how the set was built, because record digests include it.
         #[test]
-        fn equal_sets_are_equal_bytes(a in dots(), b in dots(), c in dots()) {
+        fn equal_sets_have_equal_encodings(a in dots(), b in dots(), c in dots()) {
             let context = |dots: &BTreeSet<Dot>| dots.iter().copied().collect::<Context>();
             let (mut left, mut right) = (context(&a), context(&c));
             left.unite(&context(&b));
@@ -282,7 +279,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_an_error_and_no_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             if let Ok(context) = Context::from_bytes(bytes.clone().into()) {
                 prop_assert_eq!(context.to_bytes().len(), bytes.len());
             }
@@ -298,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn another_form_of_the_same_set_is_refused() {
+    fn a_non_canonical_or_oversized_encoding_is_rejected() {
         let form = |spans: &[[u8; 4]]| {
             let bytes = [&[spans.len() as u8], spans.concat().as_slice()].concat();
             Context::from_bytes(bytes.into())

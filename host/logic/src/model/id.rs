@@ -1,4 +1,4 @@
-//! Names of things: newtypes, so that a partition is never taken for a node.
+//! Identifiers and keys. Each identifier is a newtype, so that a partition id can't be passed as a node id.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -28,34 +28,35 @@ macro_rules! id {
 }
 
 id!(
-    /// A process with a data directory. Chosen by the operator, never reused for another directory.
+    /// Identifies a node: a process with a data directory. The operator chooses the id, and never reuses it for another
+    /// directory.
     NodeId(u64), "n"
 );
 id!(
-    /// A named set of keys with its own N, R, W, resolver, durability and TTL.
+    /// Identifies a keyspace: a named set of keys with its own N, R, W, resolver, durability and TTL.
     KeyspaceId(u32), "k"
 );
 id!(
-    /// One of Q fixed ranges of the key hash.
+    /// Identifies a partition: one of the fixed ranges of the key hash (Dynamo's Q partitions).
     PartitionId(u16), "p"
 );
 id!(
-    /// The number of the cluster's configuration, and of the slice of time that writes are stamped with.
+    /// The number of the cluster's configuration. Each write records the epoch in which its coordinator created it.
     Epoch(u64), "e"
 );
 id!(
-    /// Issued by the epoch log at each opening of a data directory. Zero means: not granted yet.
+    /// The number that the epoch log grants to a node at each start. Zero: not granted yet.
     Incarnation(u64), "i"
 );
 
-/// The unique name of one write: which opening of which node made it, and its number there.
+/// The unique id of one write, as in dotted version vectors: the coordinator, its incarnation and a counter.
 ///
 /// A node that lost its disk gets a new incarnation before it may write, so a dot is never used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Dot {
     /// The coordinator of the write.
     pub node: NodeId,
-    /// The opening of its data directory.
+    /// The coordinator's incarnation at the time of the write.
     pub incarnation: Incarnation,
     /// Counts from 1 within the incarnation.
     pub counter: u64,
@@ -67,38 +68,38 @@ impl fmt::Debug for Dot {
     }
 }
 
-/// Where a record lives: the keyspace, the part that is hashed, and the part that sorts within it.
+/// The address of a record: its keyspace, partition key and sort key.
 ///
-/// Items that share a partition key live together, ordered by sort key. Plain key-value users leave the sort key empty.
+/// Records that share a partition key are stored together, ordered by sort key. Plain key-value clients leave the sort
+/// key empty.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Key {
-    /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The hashed part.
+    /// The part that is hashed, and so determines the owners.
     pub partition_key: Bytes,
-    /// The ordered part.
+    /// The part that orders the records of one partition key.
     pub sort_key: Bytes,
 }
 
 impl PartitionId {
-    /// The range of its engine keys. The last partition has no end, but no key begins so.
+    /// The half-open range of the partition's engine keys. The last partition ends at a bound above every valid key.
     pub(crate) fn engine_keys(self) -> (Bytes, Bytes) {
         let end = self.0.checked_add(1).map_or_else(|| alloc::vec![0xFF; 5], |next| next.to_be_bytes().to_vec());
         (Bytes::copy_from_slice(&self.0.to_be_bytes()), end.into())
     }
 }
 
-/// Where a key falls on the ring: see [`Key::place`].
+/// The position of a key on the ring, as computed by [`Key::place`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place {
-    /// The top bits of the hash.
+    /// The top bits of the key hash.
     pub partition: PartitionId,
-    /// The bits after them: one of [`BUCKETS`] slices of the partition.
+    /// The next bits of the key hash, which select one of the partition's [`BUCKETS`] buckets.
     pub bucket: u16,
 }
 
 impl Place {
-    /// The place that an engine key begins with: see [`Key::engine_key`]. `None` when it is too short for one.
+    /// Parses the partition and bucket at the start of an [engine key](Key::engine_key). `None`: the key is too short.
     #[must_use]
     pub fn of_engine_key(key: &[u8]) -> Option<Self> {
         let partition = PartitionId(u16::from_be_bytes(key.get(..2)?.try_into().ok()?));
@@ -107,13 +108,13 @@ impl Place {
     }
 }
 
-/// Hash slices of one partition. The records of a bucket are adjacent in the store.
+/// The number of buckets (hash ranges) in a partition. The records of a bucket are adjacent in the store.
 pub const BUCKETS: u32 = 1024;
 
 impl Key {
-    /// Hashes keyspace and partition key, and cuts the hash into partition (top `partition_bits`) and bucket.
+    /// Hashes the keyspace and the partition key, and splits the hash into partition (top `partition_bits`) and bucket.
     ///
-    /// The hash is part of the stored format: it never changes.
+    /// The hash is part of the stored format and must never change.
     #[must_use]
     pub fn place(&self, partition_bits: u8) -> Place {
         debug_assert!((1..=16).contains(&partition_bits));
@@ -125,7 +126,7 @@ impl Key {
 
     /// The key under which engines store the record: partition, bucket, keyspace, escaped partition key, sort key.
     ///
-    /// Ordered so that a partition, a bucket, and the sort keys of one partition key are each one contiguous range.
+    /// This layout makes each partition, each bucket, and the sort keys of each partition key a contiguous range.
     #[must_use]
     pub fn engine_key(&self, partition_bits: u8) -> Vec<u8> {
         let place = self.place(partition_bits);
@@ -138,7 +139,7 @@ impl Key {
         out
     }
 
-    /// Reads an engine key back. `None` when the bytes are not one.
+    /// Parses an engine key. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn from_engine_key(bytes: &[u8]) -> Option<Self> {
         let keyspace = KeyspaceId(u32::from_be_bytes(bytes.get(4..8)?.try_into().ok()?));
@@ -147,7 +148,7 @@ impl Key {
     }
 }
 
-/// Writes `key` so that byte order is kept and the end is unambiguous: 00 becomes 00 FF, and 00 01 ends it.
+/// Appends `key` in an order-preserving encoding with a terminator: 00 becomes 00 FF, and 00 01 marks the end.
 fn escape(key: &[u8], out: &mut Vec<u8>) {
     for &byte in key {
         out.push(byte);
@@ -188,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_engine_key_reads_back(k: u32, p: Vec<u8>, s: Vec<u8>, bits in 1u8..=16) {
+        fn an_engine_key_round_trips(k: u32, p: Vec<u8>, s: Vec<u8>, bits in 1u8..=16) {
             let key = key(k, p, s);
             prop_assert_eq!(Place::of_engine_key(&key.engine_key(bits)), Some(key.place(bits)));
             prop_assert_eq!(Key::from_engine_key(&key.engine_key(bits)), Some(key));
@@ -201,7 +202,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_no_engine_key_and_no_panic(bytes: Vec<u8>) {
+        fn parsing_arbitrary_bytes_as_an_engine_key_does_not_panic(bytes: Vec<u8>) {
             let _ = Key::from_engine_key(&bytes);
         }
     }
@@ -212,6 +213,6 @@ mod tests {
         assert_eq!((place.partition.0, place.bucket), (PLACE_FIXTURE.0, PLACE_FIXTURE.1));
     }
 
-    /// Stored data depends on this pair: a change here loses every key of every cluster.
+    /// The expected partition and bucket. If the key hash changes, existing clusters can no longer find their keys.
     const PLACE_FIXTURE: (u16, u16) = (189, 774);
 }

@@ -1,113 +1,119 @@
-//! All limits of a node, with their units. What exceeds a limit gets an error, so that no queue grows without bound.
+//! The limits of a node. A request that exceeds a limit fails with an error, so that no queue grows without bound.
 
-/// The limits of one node. The configuration sets them (`[limits]`); the defaults are here.
+/// The limits of one node, as set in the `[limits]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest partition key or sort key, bytes.
+    /// Maximum size of a partition key or a sort key, in bytes.
     pub key_bytes_max: usize,
-    /// Longest value, bytes.
+    /// Maximum size of a value, in bytes.
     pub value_bytes_max: usize,
-    /// Most items of one batch.
+    /// Maximum number of items in a batch.
     pub batch_items_max: usize,
-    /// Most bytes of one batch, keys and values together.
+    /// Maximum size of all keys and values of a batch, in bytes.
     pub batch_bytes_max: usize,
-    /// Operations that this node coordinates at the same time.
+    /// Maximum number of operations that this node coordinates at the same time.
     pub operations_max: usize,
-    /// Bytes of values of those operations.
+    /// Maximum size of the values of all operations that this node coordinates, in bytes.
     pub operations_bytes_max: usize,
-    /// Deadline of a request that names none, milliseconds.
+    /// Deadline of a request that specifies none, in milliseconds.
     pub deadline_default_ms: u64,
-    /// Longest deadline of a request, milliseconds.
+    /// Maximum deadline of a request, in milliseconds.
     pub deadline_max_ms: u64,
-    /// Longest wait of a read for its quorum before it asks all owners (hedging), milliseconds. The wait is the 99th
-    /// percentile of recent reads, and this long while there are none.
+    /// Maximum time that a read waits for its quorum before it queries all owners (hedging), in milliseconds. The
+    /// actual delay is the 99th percentile of recent reads, or this maximum until there are enough samples.
     pub hedge_after_ms: u64,
-    /// Shortest wait of a read before it asks all owners, milliseconds.
+    /// Minimum time that a read waits before it queries all owners (hedging), in milliseconds.
     pub hedge_after_min_ms: u64,
-    /// How long a sloppy write waits for an owner before it asks a fallback node, milliseconds.
+    /// How long a sloppy write waits for an owner before it uses a fallback node, in milliseconds.
     pub stand_in_after_ms: u64,
-    /// Request ids that a coordinator remembers, so that it answers a retry and does not write again.
+    /// Maximum number of request ids that a coordinator caches to deduplicate retried writes.
     pub request_ids_max: usize,
-    /// Largest offset between the wall clocks of two nodes, milliseconds. Beyond it a clock counts as wrong.
+    /// Maximum offset between the wall clocks of two nodes, in milliseconds. A clock with a larger offset counts as
+    /// wrong.
     pub clock_offset_max_ms: u64,
-    /// Jobs that wait for this node's disk. Beyond it the node refuses reads and writes of its records, from other
-    /// nodes and from its own clients.
+    /// Maximum number of jobs that wait for this node's disk. At the limit, the node rejects reads and writes of its
+    /// records, from peers and from its own clients.
     pub disk_jobs_max: usize,
-    /// Messages from a later epoch that wait until this node has reached it.
+    /// Maximum number of messages from a later epoch that this node buffers until it reaches that epoch.
     pub early_messages_max: usize,
-    /// How often each partition is compared with each of its other owners (anti-entropy), milliseconds.
+    /// How often anti-entropy compares each partition with each of its other owners, in milliseconds.
     pub sync_period_ms: u64,
-    /// Anti-entropy sessions that this node runs at the same time.
+    /// Maximum number of anti-entropy sessions that this node runs at the same time.
     pub sync_sessions_max: usize,
-    /// Anti-entropy requests of other nodes that this node serves at the same time.
+    /// Maximum number of anti-entropy requests from peers that this node serves at the same time.
     pub sync_served_max: usize,
     /// Bytes per second that this node's anti-entropy sessions may send and receive.
     pub sync_bytes_per_second: u64,
-    /// Approximate size of one anti-entropy message, bytes. One record or the digests of one bucket may be larger.
+    /// Approximate size limit of an anti-entropy message, in bytes. One record or the digests of one bucket may exceed
+    /// it.
     pub sync_message_bytes_max: usize,
-    /// Requests that one anti-entropy session may send.
+    /// Maximum number of requests in one anti-entropy session.
     pub sync_steps_max: u32,
-    /// Timeout of an anti-entropy request, after which its session ends; and of a hint, which is then sent again,
-    /// milliseconds.
+    /// Timeout of anti-entropy requests and hint deliveries, in milliseconds. After it, the session ends or the hint is
+    /// sent again.
     pub sync_answer_ms: u64,
-    /// How long a partition must be without writes before its current epoch is compared, milliseconds.
+    /// How long a partition must have no writes before anti-entropy compares its current epoch, in milliseconds.
     pub sync_quiet_ms: u64,
-    /// How often this node checks all its records for damage by its disk (scrub), milliseconds.
+    /// How often this node checks all its records for corruption (scrub), in milliseconds.
     pub scrub_period_ms: u64,
-    /// Bytes per second that the scrub reads. Zero: it runs only on request.
+    /// Bytes per second that the scrub reads. Zero: the scrub runs only on request.
     pub scrub_bytes_per_second: u64,
-    /// Operations that have replied to their client and still wait for answers of late owners.
+    /// Maximum number of lingering operations, which have replied to their client and still wait for slow owners.
     pub lingering_max: usize,
-    /// Bytes of values of those operations.
+    /// Maximum size of the values of all lingering operations, in bytes.
     pub lingering_bytes_max: usize,
-    /// How long a read waits for late owners after its reply, to repair them as well; and how long a read repair waits
-    /// for its answer, milliseconds.
+    /// How long a read waits after its reply for slow owners, to repair them too, in milliseconds. It is also the
+    /// timeout of a read repair.
     pub repair_after_ms: u64,
-    /// Read repairs without an answer yet. Beyond it differences are left to later reads.
+    /// Maximum number of read repairs in flight. Further differences are left to later reads.
     pub repairs_max: usize,
-    /// Bytes of values of those read repairs.
+    /// Maximum size of the values of all read repairs in flight, in bytes.
     pub repairs_bytes_max: usize,
-    /// How long after the client's reply an owner may still answer a write, before it gets a hint, milliseconds.
+    /// How long after replying to the client the coordinator waits for an owner before it stores a hint, in
+    /// milliseconds.
     pub hint_after_ms: u64,
-    /// Bytes of hints for one owner, keys and values. Beyond it hints are dropped, and anti-entropy does their work.
+    /// Maximum size of the keys and values of the hints for one owner, in bytes. Further hints are dropped, and
+    /// anti-entropy repairs the owner.
     pub hint_bytes_per_owner_max: u64,
-    /// Bytes of all hints.
+    /// Maximum size of all hints, in bytes.
     pub hint_bytes_max: u64,
-    /// Hints that are sent to one owner at the same time.
+    /// Maximum number of hints in flight to one owner.
     pub hint_window_max: usize,
-    /// Bytes of those hints. A single hint may be larger.
+    /// Maximum size of the hints in flight to one owner, in bytes. A single hint may exceed it.
     pub hint_window_bytes_max: usize,
-    /// Pause before the first hint is sent to an owner, and after it refused hints or was lost, milliseconds.
+    /// Delay before hints are sent to an owner: at first, after a refusal and after a lost connection. In milliseconds.
     pub hint_retry_ms: u64,
-    /// Places that are remembered because they need anti-entropy. Beyond it all partitions count as such.
+    /// Maximum number of entries in the list of data that needs anti-entropy. Beyond it, all partitions count as
+    /// needing it.
     pub needs_sync_max: usize,
-    /// Pause before this node retries a failed part of a move, or an entry of the epoch log that was not confirmed,
+    /// Delay before this node retries a failed step of a move, or an unconfirmed proposal for the epoch log, in
     /// milliseconds.
     pub move_retry_ms: u64,
-    /// How long this node keeps the data of a partition after handing it over, milliseconds, or until the disk is short
-    /// of space. If the change is reverted, only newer writes are copied back. It takes up to a quarter longer, so that
-    /// not all nodes delete at once.
+    /// How long this node keeps a partition's data after handing it over, in milliseconds, unless the disk runs low on
+    /// space. If the change is reverted, only newer writes are copied back. Up to 25% of jitter is added, so that not
+    /// all nodes delete at once.
     pub move_keep_ms: u64,
-    /// How long a plugin that failed too often is in quarantine before it runs again, the first time, milliseconds.
+    /// Duration of the first quarantine of a plugin that failed too often, in milliseconds.
     pub plugin_pause_ms: u64,
-    /// Scans that this node serves at the same time.
+    /// Maximum number of scans that this node serves at the same time.
     pub scans_max: usize,
-    /// Bytes per second that all scans of this node may read together. Zero: as fast as they can.
+    /// Bytes per second that all scans of this node may read together. Zero: no limit.
     pub scan_bytes_per_second: u64,
-    /// Partitions that the clients of this node watch, added up over all watches; and polls that wait at this node.
+    /// Maximum number of watched partitions, summed over all watches of this node's clients. It also limits the long
+    /// polls that wait at this node.
     pub watched_partitions_max: usize,
-    /// Memory for the keys that changed last in watched partitions. A watcher that falls further behind needs a replay.
+    /// Memory limit of the change log, in bytes. A watcher that falls behind the log needs a replay.
     pub change_log_bytes_max: usize,
-    /// Most records that an owner reads at once for a range or a scan.
+    /// Maximum number of records that an owner reads at once for a range or a scan.
     pub page_records_max: u32,
-    /// Bytes of a page of a range or a scan, about. A single item may be larger.
+    /// Approximate size limit of a page of a range or a scan, in bytes. A single item may exceed it.
     pub page_bytes_max: usize,
-    /// Whether this node takes part in tombstone GC. It runs only if all nodes do.
+    /// Whether this node takes part in tombstone GC. Tombstone GC runs only if all nodes take part.
     pub seals: bool,
 }
 
 impl Limits {
-    /// How long a write that was acknowledged by one owner may still be in flight to the others, microseconds.
+    /// How long a write that one owner has acknowledged may still be in flight to the other owners, in microseconds.
     #[must_use]
     pub const fn under_way_us(&self) -> u64 {
         (self.deadline_max_ms + self.sync_answer_ms) * 1_000

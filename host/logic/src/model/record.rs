@@ -1,23 +1,25 @@
-//! The stored form of a key: its versions and its past, self-checking, the first byte naming the format.
+//! Records, which hold the versions of a key and its superseded dots, and their checksummed storage format.
 //!
 //! ```text
 //! format | varint meta length | meta | xxh3-32 of meta | value of version 0 | value of version 1 | ...
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
 //!        varint size
-//!        and in format 2, the past: see `context`
+//!        and in format 2, the superseded dots as an encoded `Context`
 //! ```
 //!
-//! The checksum covers the meta part; the digests in it cover the values. A usual record (one version, no past) has
-//! format 1 and costs about 45 bytes beyond its value.
+//! The checksum covers the meta part, and the digests in the meta part cover the values. A typical record (one version,
+//! no superseded dots) has format 1 and takes about 45 bytes in addition to its value.
 //!
-//! # The past
+//! # Superseded dots
 //!
-//! A causal record remembers the dots of versions that were superseded, here or on another owner: its *past*. Its
-//! causal context, what a reader of it has seen, is the past and the dots of its versions. Two records merge into the
-//! union of their versions and the union of their pasts, less the versions whose dot is in that past. That is the rule
-//! of observed-remove sets (a version is dropped if one side's context covers its dot and that side does not hold it),
-//! written so that order, grouping and repetition plainly don't matter; and unlike a whole context, a past may travel
+//! A record of a causal keyspace stores the dots of the versions that were superseded, on this owner or on another. Its
+//! causal context, which a reader gets, consists of these dots and the dots of its versions.
+//!
+//! A merge of two records takes the union of their versions and the union of their superseded dots. It then drops every
+//! version whose dot is superseded. This is the rule of observed-remove sets (OR-sets), in a form that is clearly
+//! commutative, associative and idempotent. Unlike a whole context, the superseded dots can be sent with a single
+//! version without deleting that version's siblings.
 //! with one version of the record alone and still say nothing wrong about its siblings.
 
 use crate::model::context::{Context, MalformedContext, get_varint, put_varint};
@@ -28,19 +30,19 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The format of records without a past.
+/// The format byte of a record without superseded dots.
 pub const FORMAT: u8 = 1;
-/// The format of records with one.
+/// The format byte of a record with superseded dots.
 pub const FORMAT_WITH_PAST: u8 = 2;
 
 const FLAG_TOMBSTONE: u8 = 1;
 
-/// All versions of one key that no other supersedes: usually one, none when the key was never written.
+/// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
-    /// Ordered by dot, each dot once.
+    /// Sorted by dot, without duplicate dots.
     versions: Vec<Version>,
-    /// Dots of versions that were superseded: none of those above. Empty outside of causal keyspaces.
+    /// The dots of superseded versions. Disjoint from the dots of `versions`, and empty outside causal keyspaces.
     past: Context,
 }
 
@@ -50,13 +52,13 @@ impl From<MalformedContext> for DecodeError {
     }
 }
 
-/// Bytes that are no record.
+/// Why stored bytes can't be decoded as a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Written by a later release.
+    /// A later release wrote the record.
     #[error("record format {0} is newer than this release understands; upgrade the node")]
     FutureFormat(u8),
-    /// Cut short, or a field is out of range.
+    /// The record is truncated, or a field is out of range.
     #[error("the record is truncated or malformed")]
     Malformed,
     /// A checksum does not match.
@@ -65,13 +67,13 @@ pub enum DecodeError {
 }
 
 impl Record {
-    /// The record of a key with this one version.
+    /// Creates a record with a single version.
     #[must_use]
     pub fn of(version: Version) -> Self {
         Self { versions: alloc::vec![version], past: Context::default() }
     }
 
-    /// The same with this past: versions in it are gone.
+    /// Adds dots to the record's superseded set, and drops the versions with those dots.
     #[must_use]
     pub fn with_past(mut self, past: &Context) -> Self {
         if self.past.unite(past) {
@@ -80,13 +82,13 @@ impl Record {
         self
     }
 
-    /// Dots of versions that were superseded.
+    /// The dots of the versions that were superseded.
     #[must_use]
     pub fn past(&self) -> &Context {
         &self.past
     }
 
-    /// What a reader of this record has seen: its past, and the dots of its versions.
+    /// The causal context of a read of this record: the superseded dots and the dots of the versions.
     #[must_use]
     pub fn context(&self) -> Context {
         let mut context: Context = self.versions.iter().map(|version| version.dot).collect();
@@ -94,7 +96,8 @@ impl Record {
         context
     }
 
-    /// Merges another record of the same key into this one: see the module's own words.
+    /// Merges another record of the same key: unites the versions and the superseded dots, and drops superseded
+    /// versions.
     pub fn merge(&mut self, other: Self) {
         other.versions.into_iter().for_each(|version| self.insert(version));
         self.past.unite(&other.past);
@@ -107,38 +110,37 @@ impl Record {
         &self.versions
     }
 
-    /// The versions, by value.
     #[must_use]
     pub fn into_versions(self) -> Vec<Version> {
         self.versions
     }
 
-    /// Versions and past, by value.
+    /// Splits the record into its versions and its superseded dots.
     #[must_use]
     pub fn into_parts(self) -> (Vec<Version>, Context) {
         (self.versions, self.past)
     }
 
-    /// True when the key was never written (or all trace of it was purged).
+    /// Whether the key was never written, or was purged completely.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.versions.is_empty() && self.past.is_empty()
     }
 
-    /// True when this version is here, under this dot and with this stamp.
+    /// Whether the record has a version with the dot and the timestamp of `version`.
     #[must_use]
     pub fn holds(&self, version: &Version) -> bool {
         self.versions.iter().any(|v| v.dot == version.dot && v.written == version.written)
     }
 
-    /// The latest clock of any version here.
+    /// The latest timestamp of the record's versions.
     #[must_use]
     pub fn latest(&self) -> Option<Hlc> {
         self.versions.iter().map(|v| v.written).max()
     }
 
-    /// Adds a version as a sibling. One whose dot is here already changes nothing, unless its stamp is later: a
-    /// coordinator may stamp a write anew under the dot that it has.
+    /// Adds a version as a sibling. If the record already has its dot, the version with the later timestamp stays. A
+    /// coordinator may give a write a new timestamp and keep the dot.
     pub fn insert(&mut self, version: Version) {
         match self.versions.binary_search_by_key(&version.dot, |v| v.dot) {
             Err(at) => self.versions.insert(at, version),
@@ -147,7 +149,7 @@ impl Record {
         }
     }
 
-    /// Keeps the version at `row` alone. Where `causal`, the others are the past.
+    /// Keeps only the version at index `row`. If `causal`, the dots of the other versions become superseded.
     pub fn keep(&mut self, row: usize, causal: bool) {
         self.versions.swap(0, row);
         let dropped = self.versions.drain(1..);
@@ -156,7 +158,7 @@ impl Record {
         }
     }
 
-    /// Hash of everything but the bytes of the values, which enter by their digests. Equal records, equal hashes.
+    /// A hash of the record's metadata, which includes the digests of the values. Equal records have equal digests.
     #[must_use]
     pub fn digest(&self) -> u64 {
         if self.is_empty() { 0 } else { xxh3_64(&self.encode_meta()) }
@@ -182,7 +184,7 @@ impl Record {
         out
     }
 
-    /// The stored form.
+    /// Encodes the record in the storage format.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let meta = self.encode_meta();
@@ -198,10 +200,11 @@ impl Record {
         out.into()
     }
 
-    /// Reads the stored form back, sharing the bytes of the values. Empty bytes are the empty record.
+    /// Decodes a stored record without copying its values. Empty bytes decode to the empty record.
     ///
     /// # Errors
-    /// [`DecodeError`]; whatever the bytes are, there is no panic and no allocation beyond their own size.
+    /// [`DecodeError`] if the bytes are not a valid record. No input causes a panic or an allocation beyond its own
+    /// size.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -211,7 +214,7 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_WITH_PAST => body(format),
-            // All but the format's own byte is in order.
+            // The body is valid in a known format, so the format byte itself is corrupt.
             _ if body(FORMAT).or_else(|_| body(FORMAT_WITH_PAST)).is_ok() => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),
@@ -267,7 +270,7 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     if version.is_intact() { Ok(version) } else { Err(DecodeError::Damaged) }
 }
 
-/// The low half of XXH3: enough to notice damage.
+/// The low 32 bits of XXH3, which suffice to detect corruption.
 fn checksum(meta: &[u8]) -> u32 {
     xxh3_64(meta) as u32
 }
@@ -309,7 +312,7 @@ mod tests {
         })
     }
 
-    /// Of the few writes of one key that there are: write `i` saw some of those before it.
+    /// Builds one record for each write of a key. Write `i` has read the earlier writes that `seen[i]` selects.
     fn causal(seen: &[Vec<prop::sample::Index>]) -> Vec<Record> {
         let version = |i: u64| Version {
             dot: Dot { node: NodeId(1 + i % 3), incarnation: Incarnation(1), counter: 10 + i },
@@ -333,12 +336,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_reads_back(record in record()) {
+        fn a_record_round_trips(record in record()) {
             prop_assert_eq!(Record::decode(&record.encode()), Ok(record));
         }
 
         #[test]
-        fn a_flipped_bit_is_never_a_record(record in record(), at: prop::sample::Index, bit in 0u8..8) {
+        fn decoding_detects_every_flipped_bit(record in record(), at: prop::sample::Index, bit in 0u8..8) {
             let mut bytes = record.encode().to_vec();
             let i = at.index(bytes.len());
             bytes[i] ^= 1 << bit;
@@ -346,7 +349,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_format_byte_is_damage_and_not_the_future(record in record(), format: u8) {
+        fn a_corrupt_format_byte_is_not_mistaken_for_a_future_format(record in record(), format: u8) {
             prop_assume!(format != FORMAT && format != FORMAT_WITH_PAST);
             let mut bytes = record.encode().to_vec();
             bytes[0] = format;
@@ -354,7 +357,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_record_is_never_a_record(record in record(), at: prop::sample::Index) {
+        fn decoding_detects_truncation(record in record(), at: prop::sample::Index) {
             let bytes = record.encode();
             let cut = 1 + at.index(bytes.len() - 1);
             prop_assume!(cut < bytes.len());
@@ -362,14 +365,14 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_an_error_and_no_panic(bytes: Vec<u8>) {
+        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
             let _ = Record::decode(&bytes.into());
         }
 
-        /// Writes of one key that saw one another, merged in any order, grouping and repetition, and one version at a
-        /// time or all at once: what is left is the same, and is exactly what nobody who saw it has written over.
+        /// Causally related writes merge to the same record in any order, grouping and repetition, whole or one version
+        /// at a time. The result has exactly the versions that no write superseded.
         #[test]
-        fn merging_is_a_join_and_keeps_what_nobody_superseded(
+        fn merging_is_a_join_and_keeps_exactly_the_concurrent_versions(
             seen in prop::collection::vec(prop::collection::vec(any::<prop::sample::Index>(), 0..3), 1..10),
             order in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 0..30),
         ) {
@@ -385,7 +388,8 @@ mod tests {
             for (from, to) in order {
                 let (from, to) = (from.index(places.len()), to.index(places.len()));
                 let given = places[from].clone();
-                // As repair and anti-entropy send it: each version by itself, with the past of all.
+                // Like read repair and anti-entropy, send each version separately with all superseded dots of the
+                // record.
                 for version in given.versions() {
                     places[to].merge(Record::of(version.clone()).with_past(given.past()));
                 }
@@ -405,7 +409,7 @@ mod tests {
         }
     }
 
-    /// Written by the first release; every later one must read it.
+    /// A record that the first release wrote. Every later release must decode it.
     const V1: &[u8] = include_bytes!("../../fixtures/record_v1.bin");
 
     fn v1() -> Record {
@@ -423,16 +427,16 @@ mod tests {
     }
 
     #[test]
-    fn format_1_opens_forever() {
+    fn format_1_stays_compatible() {
         assert_eq!(Record::decode(&Bytes::from_static(V1)), Ok(v1()));
         assert_eq!(v1().encode(), V1);
     }
 
-    /// Written by the first release that knew a past.
+    /// A record written by the first release that stored superseded dots.
     const V2: &[u8] = include_bytes!("../../fixtures/record_v2.bin");
 
     #[test]
-    fn format_2_opens_forever() {
+    fn format_2_stays_compatible() {
         let dots = [(3, 2, 280), (3, 2, 281), (3, 2, 299), (4, 1, 7)];
         let dot = |(n, i, counter)| Dot { node: NodeId(n), incarnation: Incarnation(i), counter };
         let record = v1().with_past(&dots.map(dot).into_iter().collect());
@@ -441,14 +445,14 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_its_own_past_covers_is_malformed() {
+    fn a_record_that_supersedes_its_own_version_is_malformed() {
         let mut record = v1();
         record.past.add(record.versions[0].dot);
         assert_eq!(Record::decode(&record.encode()), Err(DecodeError::Malformed));
     }
 
     #[test]
-    fn the_later_stamp_of_one_dot_stands() {
+    fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
         let (old, new) = (v1().versions[0].clone(), Version { written: Hlc(u64::MAX), ..v1().versions[0].clone() });
         let mut record = Record::of(old.clone());
         record.insert(new.clone());
@@ -457,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_future_format_says_so() {
+    fn an_unknown_format_is_reported_as_a_future_format() {
         assert_eq!(Record::decode(&Bytes::from_static(&[3, 0])), Err(DecodeError::FutureFormat(3)));
     }
 }

@@ -1,18 +1,20 @@
-//! Time as an argument, and the hybrid logical clock (Kulkarni et al. 2014; DDIA chapter 8 on why wall clocks lie).
+//! The hybrid logical clock (HLC; Kulkarni et al. 2014), and the current time as an argument.
+//!
+//! DDIA chapter 8 explains why wall clocks alone can't order writes.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// What time it is, as the caller sees it. Logic never asks.
+/// The current time. The caller passes it in, because the logic never reads a clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Now {
-    /// Microseconds of a clock that never goes back; its zero means nothing.
+    /// The monotonic clock in microseconds. Its origin is arbitrary.
     pub mono_us: u64,
-    /// Unix time in milliseconds, as wrong as clocks are.
+    /// The wall clock as Unix time in milliseconds. It may be skewed, and may jump.
     pub wall_ms: u64,
 }
 
-/// A moment of the monotonic clock, microseconds: see [`Now::mono_us`].
+/// An instant of the monotonic clock ([`Now::mono_us`]), in microseconds.
 pub type MonoUs = u64;
 
 /// A hybrid logical timestamp: 48 bits of Unix milliseconds, 16 bits of counter.
@@ -24,7 +26,8 @@ impl Hlc {
     /// The earliest timestamp.
     pub const ZERO: Self = Self(0);
 
-    /// No write is taken with a later timestamp than this one, in the year 6429: there must be room above it.
+    /// The upper bound for timestamps of writes, in the year 6429. The range above it stays free, so that the clock can
+    /// always advance.
     pub const LAST: Self = Self::from_ms(1 << 47);
 
     /// The first timestamp of a millisecond.
@@ -33,7 +36,7 @@ impl Hlc {
         Self(wall_ms << 16)
     }
 
-    /// Unix milliseconds.
+    /// The physical part of the timestamp, in Unix milliseconds.
     #[must_use]
     pub const fn ms(self) -> u64 {
         self.0 >> 16
@@ -52,60 +55,61 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// How far ahead of the wall clock a hybrid clock follows others, milliseconds.
+/// How far ahead of its wall clock a node's hybrid clock follows the timestamps of other nodes, in milliseconds.
 ///
-/// After wall clocks were set back, hybrid clocks run on above them. A day covers a hardware clock that shows local
-/// time, and a date that is wrong by one.
+/// After wall clocks are set back, hybrid clocks stay ahead of them. One day covers a hardware clock that is set to
+/// local time, and a date that is off by one.
 pub const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
-/// What a node tells its peers about time, with every frame.
+/// The clock readings that a node sends to its peers with every frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Clocks {
-    /// Its hybrid clock, which orders writes.
+    /// The sender's hybrid logical clock, which orders writes.
     pub hybrid: Hlc,
-    /// Its wall clock, Unix milliseconds. Nodes judge each other's clocks by it.
+    /// The sender's wall clock in Unix milliseconds. Nodes use it to detect clock skew.
     pub wall_ms: u64,
 }
 
 impl From<Hlc> for Clocks {
-    /// Older releases send their hybrid clock alone: then it stands for the wall clock too.
+    /// Older releases send only their hybrid clock, so its physical part serves as their wall clock.
     fn from(hybrid: Hlc) -> Self {
         Self { hybrid, wall_ms: hybrid.ms() }
     }
 }
 
-/// The node's hybrid logical clock: every timestamp it gives is above all it gave and all it saw.
+/// The node's hybrid logical clock. Each timestamp that it issues is greater than all that it issued or observed
+/// before.
 #[derive(Clone, Debug, Default)]
 pub struct Clock {
     latest: Hlc,
 }
 
 impl Clock {
-    /// A clock that has seen `latest`: a node restarts above what its disk holds.
+    /// Creates a clock that has observed `latest`. A restarted node uses this to stay above the timestamps on its disk.
     #[must_use]
     pub const fn starting_at(latest: Hlc) -> Self {
         Self { latest }
     }
 
-    /// A timestamp above everything given or seen so far, and not behind the wall clock.
+    /// Issues a timestamp that is greater than all issued or observed so far, and not behind the wall clock.
     pub fn tick(&mut self, now: Now) -> Hlc {
         self.latest = self.latest.next().max(Hlc::from_ms(now.wall_ms));
         self.latest
     }
 
-    /// Follows a timestamp that was seen elsewhere, unless it is more than `ahead_max_ms` ahead of our wall clock.
+    /// Advances the clock to another node's timestamp, unless that is more than `ahead_max_ms` ahead of the wall clock.
     pub fn observe(&mut self, seen: Hlc, now: Now, ahead_max_ms: u64) {
         if seen.ms().saturating_sub(now.wall_ms) <= ahead_max_ms {
             self.rise(seen);
         }
     }
 
-    /// From now on every timestamp is above this one.
+    /// Advances the clock, so that all further timestamps are greater than `above`.
     pub fn rise(&mut self, above: Hlc) {
         self.latest = self.latest.max(above);
     }
 
-    /// The latest timestamp given or seen: what rides on messages.
+    /// The latest timestamp issued or observed. The node sends it with its messages.
     #[must_use]
     pub const fn latest(&self) -> Hlc {
         self.latest
@@ -122,9 +126,9 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the wall clock does (jump back, stop, run ahead), stamps only rise.
+        /// Timestamps increase even if the wall clock jumps back, stops or runs ahead.
         #[test]
-        fn ticks_rise_whatever_the_wall_clock_does(walls in prop::collection::vec(0u64..1 << 40, 1..200)) {
+        fn timestamps_increase_whatever_the_wall_clock_does(walls in prop::collection::vec(0u64..1 << 40, 1..200)) {
             let mut clock = Clock::default();
             let mut last = Hlc::ZERO;
             for wall in walls {
@@ -136,7 +140,7 @@ mod tests {
         }
 
         #[test]
-        fn a_tick_is_above_what_was_seen(wall in 0u64..1 << 40, ahead in 0u64..=500) {
+        fn a_new_timestamp_is_greater_than_an_observed_one(wall in 0u64..1 << 40, ahead in 0u64..=500) {
             let mut clock = Clock::default();
             let seen = Hlc(Hlc::from_ms(wall + ahead).0 | 77);
             clock.observe(seen, at(wall), 500);
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_too_far_ahead_is_not_followed() {
+    fn the_clock_ignores_a_timestamp_too_far_ahead() {
         let mut clock = Clock::default();
         let before = clock.tick(at(1_000));
         clock.observe(Hlc::from_ms(1_501), at(1_000), 500);

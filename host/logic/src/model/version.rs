@@ -1,4 +1,4 @@
-//! One write, or what a resolver made of several, and the total order that last-write-wins needs.
+//! Versions of a key, and the total order of timestamps that last-write-wins uses.
 
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
 use crate::model::time::Hlc;
@@ -6,33 +6,33 @@ use bytes::Bytes;
 use core::cmp::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One value or tombstone of one key, with its stamp and dot.
+/// One value or tombstone of a key, with its timestamp and dot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Version {
-    /// The unique name of the write.
+    /// The unique id of the write.
     pub dot: Dot,
-    /// When it was written, by the coordinator's hybrid clock.
+    /// The coordinator's hybrid logical clock at the time of the write.
     pub written: Hlc,
-    /// The epoch its coordinator was in.
+    /// The coordinator's epoch at the time of the write.
     pub epoch: Epoch,
-    /// After this Unix time in milliseconds the version reads as absent. Zero: never.
+    /// From this Unix time in milliseconds on, the version reads as absent. Zero: it never expires.
     pub expires_ms: u64,
-    /// Hash of the value, made by the coordinator and checked by every owner: the end-to-end checksum.
+    /// The end-to-end checksum of the value. The coordinator computes it, and every owner verifies it.
     pub digest: u64,
     /// `None` is a tombstone.
     pub value: Option<Bytes>,
 }
 
-/// Position of a version in the strict total order of stamps: see [`Version::stamp`].
+/// A version's position in the last-write-wins order. The fields are compared in this order: `written`, `tombstone`,
+/// `node`, `digest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
-    /// Hybrid logical clock.
     pub written: Hlc,
-    /// At equal clocks the higher node wins ...
+    /// The coordinator of the write. As the second tie-breaker, the higher node id wins.
     pub node: NodeId,
-    /// ... but a delete wins before the node is asked ...
+    /// The first tie-breaker: at equal clocks, a delete wins over a put.
     pub tombstone: bool,
-    /// ... and the value's hash decides what is left.
+    /// The hash of the value, which is the last tie-breaker.
     pub digest: u64,
 }
 
@@ -49,24 +49,25 @@ impl PartialOrd for Stamp {
     }
 }
 
-/// The hash of a value, as it stands in [`Version::digest`]. Part of the stored format.
+/// Computes [`Version::digest`] for a value, or zero for a tombstone. The hash is part of the stored format.
 #[must_use]
 pub fn value_digest(value: Option<&[u8]>) -> u64 {
     value.map_or(0, xxh3_64)
 }
 
 impl Version {
-    /// Bytes of the value; a tombstone has none.
+    /// The size of the value in bytes. Zero for a tombstone.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
         self.value.as_ref().map_or(0, Bytes::len)
     }
 
-    /// What `all` of them become where `value` takes their place: as late as the latest, and for as long as any.
+    /// Builds the version that replaces the siblings `all` with the merged `value`. It has their latest timestamp,
+    /// epoch and expiry.
     ///
-    /// Owners merge alone and must agree, whichever versions met first. So no field says more than that, and the name
-    /// is a hash of them all (part of the stored format), under a node and an incarnation that nobody has: equal names,
-    /// equal versions. A version that is all this already stays as it is, by its own name.
+    /// Owners merge independently and must get the same result in any merge order. So the dot's counter is a hash of
+    /// the other fields (part of the stored format), and equal dots imply equal versions. The dot has node 0 and
+    /// incarnation 0, which no real write uses. A sibling that already equals the result is returned with its own dot.
     #[must_use]
     pub fn merged(all: &[Self], value: Bytes) -> Self {
         let written = all.iter().map(|version| version.written).max().unwrap_or_default();
@@ -81,31 +82,30 @@ impl Version {
         all.iter().filter(is_it).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
     }
 
-    /// Where this version stands in the strict total order of all writes of its key.
+    /// The position of this version in the strict total order of all writes of its key.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         Stamp { written: self.written, node: self.dot.node, tombstone: self.is_tombstone(), digest: self.digest }
     }
 
-    /// True for a delete.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.value.is_none()
     }
 
-    /// True when a reader at `wall_ms` must not see the value: deleted or expired.
+    /// Whether the version is a tombstone or has expired at `wall_ms`, so that readers must not see its value.
     #[must_use]
     pub fn is_absent(&self, wall_ms: u64) -> bool {
         self.is_tombstone() || self.is_expired(wall_ms)
     }
 
-    /// True when its lifetime is over.
+    /// Whether the version's TTL has run out at `wall_ms`.
     #[must_use]
     pub fn is_expired(&self, wall_ms: u64) -> bool {
         self.expires_ms != 0 && self.expires_ms <= wall_ms
     }
 
-    /// True when the value is what the coordinator hashed.
+    /// Whether the value matches the checksum that the coordinator computed.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.digest == value_digest(self.value.as_deref())

@@ -1,36 +1,34 @@
-//! Adapters that see values: what they and the store need of one another.
+//! The interface between the store and storage adapters that transform values, for example to compress or encrypt them.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Values as columns, the shape that crosses the sandbox wall cheaply. Row `i` of a column of bytes ends at `ends[i]`,
-/// and begins where row `i - 1` ends.
+/// Values in a columnar layout, which is cheap to copy into and out of the sandbox. Row `i` of a byte column ends at
+/// `ends[i]`, and begins where row `i - 1` ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
-    /// What tells each value from all others of the store.
+    /// The concatenated names. A name identifies its value uniquely within the store.
     pub names: Vec<u8>,
     /// One past the last byte of each name.
     pub name_ends: Vec<u32>,
-    /// The values.
+    /// The concatenated values.
     pub values: Vec<u8>,
     /// One past the last byte of each value.
     pub ends: Vec<u32>,
 }
 
 impl Rows {
-    /// Number of rows.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// True when there is no row.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// Adds a row; the name comes in pieces.
+    /// Adds a row whose name is the concatenation of the pieces in `name`.
     pub fn push(&mut self, name: &[&[u8]], value: &[u8]) {
         name.iter().for_each(|piece| self.names.extend_from_slice(piece));
         self.name_ends.push(end(&self.names));
@@ -58,52 +56,54 @@ fn column<'a>(bytes: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item = &'a [u8]
     })
 }
 
-/// Whoever builds rows bounds them far below this.
+/// The end offset of a column. Callers keep columns far below 4 GiB, so the conversion never saturates.
 fn end(column: &[u8]) -> u32 {
     u32::try_from(column.len()).unwrap_or(u32::MAX)
 }
 
-/// What stands between values and an engine: what it makes of a value is what the engine keeps.
+/// Transforms values on their way to and from the storage engine.
 ///
-/// For the store and the sandbox, which know nothing of one another; the logic never sees one.
+/// The store calls this trait and the sandbox implements it, so neither crate depends on the other. The logic itself
+/// never uses it.
 pub trait Adapt: Send + Sync {
-    /// In which form it leaves values, with its own name: who says the same reads the same. One line.
+    /// A one-line description of the stored format, including the adapter's name. Adapters with equal forms can read
+    /// each other's values.
     fn form(&self) -> &str;
 
-    /// Puts what the engine shall keep in the place of each value.
+    /// Replaces each value with the bytes that the engine stores.
     ///
     /// # Errors
-    /// The rows are of no use then.
+    /// When the adapter fails. The caller must then discard the rows.
     fn pack(&self, rows: &mut Rows) -> Result<(), AdaptError>;
 
-    /// Puts the values in the place of what the engine has kept; those that are not whole become empty.
+    /// Replaces the stored bytes of each row with the original value. A value that can't be recovered becomes empty.
     ///
     /// # Errors
-    /// The rows are of no use then.
+    /// When the adapter fails. The caller must then discard the rows.
     fn unpack(&self, rows: &mut Rows) -> Result<Vec<Unpacked>, AdaptError>;
 }
 
-/// What became of a value on its way back.
+/// The result of unpacking one value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unpacked {
-    /// It is what was packed.
+    /// The original value was recovered.
     Whole,
-    /// The bytes are not what was packed, or belong to another name.
+    /// The bytes are corrupt, or were packed under another name.
     Damaged,
-    /// It says that it was packed under another key, or in another form: damage too, but counted apart.
+    /// The value claims to be packed with another encryption key or in another format. It is treated as damaged, but
+    /// counted separately.
     Foreign,
 }
 
-/// An adapter gave no answer, or none that fits.
+/// A storage adapter failed, or returned an invalid result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the storage adapter {adapter} failed: {reason}")]
 pub struct AdaptError {
-    /// Which one.
+    /// The name of the adapter.
     pub adapter: String,
-    /// How.
     pub reason: String,
 }
 
-/// First byte of what a store gives in the place of a value that its adapters can't unpack; the bytes of the engine
-/// follow. No stored form begins so: whoever decodes it finds a damaged record, as after any other damage.
+/// The marker byte for a value that the adapters can't unpack. The store returns it, followed by the engine's raw
+/// bytes. No storage format begins with this byte, so decoders treat the value as a damaged record.
 pub const UNREADABLE: u8 = 0;

@@ -6,14 +6,14 @@ use crate::model::time::Hlc;
 use alloc::string::String;
 use bytes::Bytes;
 
-/// Runs the data types that keyspaces name: values that clients change by operations, and that are joined where they
-/// met nobody. What comes out is the logic's to store, or not; a failure never changes anything.
+/// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
+/// joined. The calls have no side effects on stored data: the logic decides whether to store a result.
 pub trait DataTypes: Send + Sync {
-    /// Applies an operation to the join of `states`. The dot is fresh, and the states hold all that the same node and
-    /// incarnation did to the key before.
+    /// Applies an operation to the join of `states`. The dot must be unused. The states must include all earlier
+    /// operations on the key by the dot's node and incarnation.
     ///
     /// # Errors
-    /// [`TypeError`]: there is no new state.
+    /// [`TypeError`] if the plugin rejects the operation or fails.
     fn apply(
         &self,
         data_type: ResolverHash,
@@ -22,48 +22,48 @@ pub trait DataTypes: Send + Sync {
         operation: &Bytes,
     ) -> Result<NewState, TypeError>;
 
-    /// The join of one state or more.
+    /// Joins one or more states.
     ///
     /// # Errors
-    /// [`TypeError`].
+    /// [`TypeError`] if the plugin fails.
     fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError>;
 
-    /// Answers a question about the join of one state or more.
+    /// Runs a client's query on the join of one or more states.
     ///
     /// # Errors
-    /// [`TypeError`].
+    /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError>;
 
-    /// An operation on the key with this hash failed, which came from this connection ([`Request::connection`]). One
-    /// client, or one key, must not stop a data type for all others.
+    /// Attributes a failed operation to its key hash and its connection ([`Request::connection`]). Failures of a single
+    /// client or key must not put the data type in quarantine for all others.
     ///
     /// [`Request::connection`]: crate::protocol::request::Request::connection
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
 }
 
-/// What an operation made of some states.
+/// The result of an operation on a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewState {
-    /// It holds all of them.
+    /// The state after the operation. It includes all input states.
     pub state: Bytes,
-    /// What the client is told.
+    /// The data type's reply to the client.
     pub reply: Option<Bytes>,
 }
 
-/// Why a data type gave no answer. Nothing was changed.
+/// Why a call of a data type failed. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TypeError {
-    /// This node does not have the code.
+    /// This node does not have the plugin.
     #[error("this node does not have the keyspace's data type ({0:?})")]
     Unknown(ResolverHash),
-    /// The data type refuses the operation or the question. The text is its own.
+    /// The data type rejected the operation or the query, with this message.
     #[error("{0}")]
     Refused(String),
-    /// The component trapped, ran out of its budget, or a state is none, or too large.
+    /// The plugin trapped or exceeded its budget, or a state is invalid or too large.
     #[error("the data type failed: {0}")]
     Failed(String),
-    /// The node had no memory, or no free slot, for an instance. The same request may succeed a moment later.
-    #[error("this node has no room to run the data type now: {0}. Try again")]
+    /// The node had no memory or no free slot for a plugin instance. A retry may succeed.
+    #[error("this node has no capacity to run the data type now: {0}. Try again")]
     NoRoom(String),
     /// The data type with this name failed too often, and is stopped on all nodes.
     #[error(

@@ -1,4 +1,4 @@
-//! Storage engines that run in the sandbox: what they and the store need of one another.
+//! The interface between the store and storage engine plugins, which run in the sandbox.
 
 use super::{Change, FreeSpace, Rows, StoreError, Table};
 use alloc::boxed::Box;
@@ -7,12 +7,10 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A directory of files that an engine in the sandbox has for itself. Names are plain, and checked by whoever serves
-/// them.
+/// The private directory of a storage engine plugin. The implementation validates the file names, which are not paths.
 ///
-/// For the store, which has the disk, and the sandbox, which has the engine; `storage-engine.wit` says what calls
-/// promise.
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "the contract says it")]
+/// The store implements this trait, and the sandbox exposes it to the plugin. `storage-engine.wit` specifies each call.
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "storage-engine.wit documents the calls")]
 pub trait Files: Send + Sync {
     fn names(&self) -> Result<Vec<String>, FileError>;
     fn create(&self, name: &str) -> Result<(), FileError>;
@@ -26,82 +24,83 @@ pub trait Files: Send + Sync {
     fn sync_names(&self) -> Result<(), FileError>;
 }
 
-/// Why a file could not be used.
+/// Why a file operation failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileError {
-    /// There is no such file, or it ends before what was asked for.
+    /// The file does not exist, or it ends before the requested range.
     NotFound,
-    /// There is a file of this name.
+    /// A file with this name already exists.
     Exists,
     /// The disk is full, or there are too many files.
     Full,
-    /// The disk failed.
+    /// The disk returned an I/O error.
     Failed,
-    /// No file can have this name: a fault of the engine, and its end.
+    /// The file name is invalid. This is a bug in the engine, so the sandbox stops the engine.
     BadName,
 }
 
-/// The code of a storage engine that runs in the sandbox, with the operator's options.
+/// Starts a storage engine plugin with the options that the operator configured.
 pub trait StartEngine: Send + Sync {
-    /// Who has the same name opens the same files.
+    /// The name of the engine. Engines with equal names can open each other's files.
     fn name(&self) -> &str;
 
-    /// Opens what is in the files, or makes them where there are none yet.
+    /// Opens the engine on its files, or creates the files if there are none yet.
     ///
     /// # Errors
-    /// [`StoreError`]: there is no engine then, and what was there is there as before.
+    /// [`StoreError`] if the engine did not start. The stored data is unchanged.
     fn start(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Box<dyn GuestEngine>, StoreError>;
 }
 
-/// A storage engine that runs in the sandbox. It gets one call at a time.
+/// A running storage engine plugin. It serves one call at a time.
 ///
-/// Whatever is its end, a trap or a call that took too long, is [`StoreError::Fatal`], and so is each call after it.
+/// If the plugin traps or times out, that call and all later calls fail with [`StoreError::Fatal`].
 pub trait GuestEngine: Send {
-    /// Applies a batch: all of it is in the files then, and nobody has synced them.
+    /// Applies a batch. On return, the whole batch is written to the files, but not yet synced.
     ///
     /// # Errors
-    /// [`StoreError`]: nothing of the batch was applied, except after [`StoreError::Fatal`].
+    /// [`StoreError`]: no part of the batch was applied. After [`StoreError::Fatal`], the outcome is unknown.
     fn write(&mut self, batch: &[Change]) -> Result<(), StoreError>;
 
-    /// The value of `key`, now or in a view.
+    /// Reads the value of `key` from the snapshot `view`, or from the current state if `view` is `None`.
     ///
     /// # Errors
     /// When the engine cannot read.
     fn get(&mut self, view: Option<u32>, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// The next entries of a view from `start` on, one at least where there is one.
+    /// Reads the next entries of `start..end` from a snapshot. Returns at least one entry unless the range is empty.
     ///
     /// # Errors
     /// When the engine cannot read.
     fn page(&mut self, view: u32, table: Table, start: &[u8], end: &[u8]) -> Result<Page, StoreError>;
 
-    /// Opens a view of all tables as they are now.
+    /// Opens a snapshot (view) of all tables, and returns its handle.
     ///
     /// # Errors
     /// Only [`StoreError::Fatal`].
     fn open_view(&mut self) -> Result<u32, StoreError>;
 
-    /// Nobody reads it any more.
+    /// Releases a snapshot that has no readers left.
     fn close_view(&mut self, view: u32);
 
-    /// Keys in [`Table::Records`], about, and how close writers are to being stopped: 0 far away, 1 there.
+    /// Returns the estimated number of keys in [`Table::Records`], and the write pressure from 0 (none) to 1 (writes
+    /// stall).
     ///
     /// # Errors
     /// Only [`StoreError::Fatal`].
     fn figures(&mut self) -> Result<(u64, f64), StoreError>;
 
-    /// A slice of the work that can wait. True: there is more to do.
+    /// Does one bounded step of background work, such as compaction. Returns whether more work is left.
     ///
     /// # Errors
-    /// When it could not be done.
+    /// When the step fails.
     fn maintain(&mut self, free: FreeSpace) -> Result<bool, StoreError>;
 }
 
-/// A part of a table.
+/// Consecutive entries of a table, as returned by [`PluginEngine::page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Keys as names, in order, and their values.
+    /// The entries in key order. The name of each row is its key.
     pub rows: Rows,
-    /// Nothing of what was asked for follows.
+    /// Whether the page reaches the end of the requested range.
     pub is_last: bool,
 }

@@ -6,12 +6,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The content hash (BLAKE3) of a component, a resolver or a data type: replicas agree on code, not on names.
+/// The content hash (BLAKE3) of a resolver or data type plugin. Replicas identify a plugin by its hash, not by its
+/// name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ResolverHash(pub [u8; 32]);
 
 impl ResolverHash {
-    /// No code has this hash: nobody is asked, and all versions are kept.
+    /// The hash of no plugin. No resolver is called, and all siblings are kept.
     pub const NOBODY: Self = Self([0; 32]);
 }
 
@@ -24,43 +25,44 @@ impl core::fmt::Debug for ResolverHash {
     }
 }
 
-/// By which rules the versions of a keyspace supersede one another.
+/// The rules by which the versions of a keyspace supersede one another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The code that settles siblings; [`ResolverHash::NOBODY`]: they are kept.
+    /// The plugin that resolves siblings. With [`ResolverHash::NONE`], all siblings are kept.
     pub resolver: ResolverHash,
-    /// Writes say which versions they have seen, and supersede exactly those: see [`crate::model::record`].
+    /// Each write carries a causal context, and supersedes exactly the versions in it. See [`crate::model::record`].
     pub causal: bool,
-    /// What that code is.
+    /// The kind of the plugin in `resolver`.
     pub role: Role,
 }
 
 impl Policy {
-    /// Values are states of a data type.
+    /// Whether the values of the keyspace are states of a data type (CRDT).
     #[must_use]
     pub const fn typed(&self) -> bool {
         matches!(self.role, Role::DataType)
     }
 }
 
-/// What the code of a keyspace is: whom it serves, and when it is asked. The numbers are part of the stored format.
+/// The kind of a keyspace's plugin, which determines when it is called. The discriminants are part of the stored
+/// format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Role {
-    /// A resolver that goes by what is known about versions: every owner asks it as soon as versions meet.
+    /// A resolver that decides by version metadata alone. Each owner calls it as soon as a write causes a conflict.
     #[default]
     Resolver,
-    /// A data type: see [`DataTypes`]. No owner asks it when versions meet: they stay beside each other until the next
-    /// operation of a client joins them.
+    /// A data type (CRDT): see [`DataTypes`]. Owners keep concurrent states as siblings until a client's next operation
+    /// joins them.
     DataType,
-    /// A resolver that looks at values and merges them for readers: see [`Resolve::merge`]. Owners keep siblings, and
-    /// the reader's next write takes their place.
+    /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings
+    /// until the reader's next write replaces them.
     Merger,
-    /// A resolver that looks at values as soon as versions meet: every owner asks it, by [`Resolve::merge`] as well.
+    /// A resolver that merges values as soon as a write causes a conflict. Each owner calls it by [`Resolve::merge`].
     Settler,
 }
 
 impl Role {
-    /// As people call it.
+    /// The human-readable name of the role.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -71,22 +73,23 @@ impl Role {
         }
     }
 
-    /// Whether owners ask it when versions meet. Otherwise they keep them.
+    /// Whether owners call the plugin when a write causes a conflict. Otherwise they keep the siblings.
     #[must_use]
     pub const fn settles(self) -> bool {
         matches!(self, Self::Resolver | Self::Settler)
     }
 
-    /// Whether it is asked by [`Resolve::merge`], and readers wait for that where owners differ.
+    /// Whether the plugin is called by [`Resolve::merge`]. A read then waits for that call if the owners differ.
     #[must_use]
     pub const fn sees_values(self) -> bool {
         matches!(self, Self::Merger | Self::Settler)
     }
 }
 
-/// Many conflicts as columns of primitives, the shape that crosses the sandbox wall cheaply.
+/// A batch of conflicts in a columnar layout, which is cheap to copy into the sandbox. Each row is one version.
 ///
-/// Conflict `i` owns the rows `ends[i-1]..ends[i]` of every other column. Rows of one conflict are ordered by dot.
+/// Conflict `i` has the rows `ends[i-1]..ends[i]` of every per-version column. The rows of a conflict are ordered by
+/// dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
     /// One past the last row of each conflict.
@@ -99,13 +102,13 @@ pub struct Columns {
     pub counters: Vec<u64>,
     /// Hybrid logical clock of each version.
     pub written: Vec<u64>,
-    /// Bytes of each value.
+    /// Size of each value in bytes.
     pub sizes: Vec<u32>,
-    /// Bit 0: tombstone.
+    /// Flags of each version. Bit 0 marks a tombstone.
     pub marks: Vec<u8>,
     /// Hash of each value.
     pub digests: Vec<u64>,
-    /// Hash of each conflict's key, where it is known. It stays on this side of the wall.
+    /// Hash of each conflict's key, if known. This column is not passed to the plugin.
     pub keys: Vec<u64>,
 }
 
@@ -156,7 +159,7 @@ impl Columns {
         Dot { node, incarnation, counter: self.counters[row] }
     }
 
-    /// Whether these are an answer to the question: one for each conflict, and none names a version that is not there.
+    /// Whether `verdicts` is a valid result for these conflicts: one verdict for each, with every row index in range.
     #[must_use]
     pub fn fits(&self, verdicts: &[Verdict]) -> bool {
         let sound = |(i, verdict): (usize, &Verdict)| match verdict {
@@ -166,7 +169,7 @@ impl Columns {
         verdicts.len() == self.len() && verdicts.iter().enumerate().all(sound)
     }
 
-    /// Forgets everything and keeps the memory.
+    /// Removes all conflicts and keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.ends.clear();
         self.nodes.clear();
@@ -183,55 +186,56 @@ impl Columns {
 /// A resolver's answer for one conflict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Keep this version alone: its position among the conflict's own rows, counted from 0.
+    /// Keep only the version at this zero-based index among the rows of the conflict.
     Keep(u32),
-    /// Keep all of them as siblings.
+    /// Keep all versions as siblings.
     KeepAll,
 }
 
-/// Settles conflicts with the code that a keyspace names.
+/// Resolves conflicts by calling the resolver plugin of a keyspace.
 pub trait Resolve: Send + Sync {
-    /// One verdict per conflict, in order.
+    /// Returns one verdict per conflict, in order.
     ///
     /// # Errors
-    /// Whatever goes wrong (a trap, a timeout, an answer out of range, code that this node does not have), the
-    /// caller keeps all siblings: a failure never decides.
+    /// On a trap, a timeout, a verdict out of range or a missing plugin. The caller then keeps all siblings, so a
+    /// failure never discards a version.
     fn settle(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
 
-    /// Whether this node has the code, and it works. Otherwise all versions are kept, and nothing is compared with
-    /// other owners: the differences would be none of the data's.
+    /// Whether this node has a working copy of the plugin. If not, the node keeps all versions and skips anti-entropy,
+    /// which would only find differences that the missing plugin causes.
     fn has(&self, resolver: ResolverHash) -> bool;
 
-    /// What an owner keeps, or a reader is shown, in the place of siblings. It reads values and may take its time, so
-    /// it is never asked on the pump.
+    /// Merges siblings by their values, for an owner to store or for a read to return. The call may be slow, so it
+    /// never runs on the event loop.
     ///
     /// # Errors
-    /// As [`Resolve::settle`]: the owner keeps all siblings, and the reader gets them.
+    /// On a trap, a timeout, an invalid result or a missing plugin. The owner then keeps all siblings, and a read
+    /// returns them all.
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError>;
 }
 
-/// The versions of one key, for a resolver that looks at values.
+/// The versions of one key with their values: the input of [`Resolve::merge`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Siblings {
-    /// The partition key, and the sort key behind it.
+    /// The partition key, followed by the sort key.
     pub key: Bytes,
-    /// What is known about them: one conflict.
+    /// The metadata of the versions, as a single conflict.
     pub versions: Columns,
-    /// Their values, in the same order; empty for a tombstone.
+    /// The value of each row of `versions`. A tombstone has an empty value.
     pub values: Vec<Bytes>,
 }
 
-/// A resolver's answer when it has seen the values.
+/// The result of [`Resolve::merge`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// These versions, by their positions from 0, in ascending order: one at least.
+    /// Keep the versions at these zero-based indices. The list is sorted and not empty.
     Kept(Vec<u32>),
-    /// A new value in the place of all of them.
+    /// Replace all versions with this value.
     Value(Bytes),
 }
 
 impl Merged {
-    /// Whether it is an answer about so many versions: it keeps one at least, and none that is not there.
+    /// Whether the result is valid for `versions` siblings: it keeps at least one, and every index is in range.
     #[must_use]
     pub fn fits(&self, versions: usize) -> bool {
         match self {
@@ -244,17 +248,17 @@ impl Merged {
 /// Why a resolver gave no verdict. All versions are kept.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ResolveError {
-    /// This node does not have the code.
+    /// This node does not have the plugin.
     #[error("this node does not have the keyspace's resolver ({0:?})")]
     Unknown(ResolverHash),
-    /// The component trapped or ran out of its budget.
+    /// The plugin trapped or exceeded its budget.
     #[error("the resolver failed: {0}")]
     Failed(String),
-    /// The resolver's answer does not fit the conflict.
+    /// The resolver's result is not valid for the conflict.
     #[error("the resolver gave an invalid answer: {0}")]
     Nonsense(String),
-    /// The node had no memory, or no free slot, for an instance. That says nothing about the resolver, and the same
-    /// question may be answered a moment later.
-    #[error("this node has no room to run the resolver now: {0}")]
+    /// The node had no memory or no free slot for a plugin instance. The resolver is not at fault, and a retry may
+    /// succeed.
+    #[error("this node has no capacity to run the resolver now: {0}")]
     NoRoom(String),
 }

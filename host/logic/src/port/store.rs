@@ -8,18 +8,18 @@ use bytes::Bytes;
 use core::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
-/// The separate key orders that one store keeps. A batch may touch several and is still all or nothing.
+/// The tables of a store, each with its own key order. A batch may change several tables and is still atomic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
-    /// Records by [`crate::model::id::Key::engine_key`]. May hold large values.
+    /// Records, keyed by [`crate::model::id::Key::engine_key`]. Values may be large.
     Records,
     /// The epoch log: Raft entries and votes.
     Log,
-    /// Small facts about this data directory.
+    /// Metadata of this data directory.
     Meta,
-    /// Writes kept for other owners, by [`crate::protocol::job::HintId`].
+    /// Hints for other owners, keyed by [`crate::protocol::job::HintId`].
     Hints,
-    /// Sums over the records, by which owners compare what they hold: the module `digest`.
+    /// The digests of the records, which owners compare in anti-entropy. See [`crate::index::digest`].
     Digests,
 }
 
@@ -40,13 +40,13 @@ impl Table {
     }
 }
 
-/// What an acknowledgement promises.
+/// The failures that an acknowledged write survives.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// Handed to the operating system: survives the death of the process, not of the machine.
+    /// The operating system has the write. It survives a crash of the process, but not a power cut.
     Os,
-    /// On the disk after one fsync per group of waiting writes: survives a power cut.
+    /// The write is on disk, and survives a power cut. Concurrent writes share one fsync (group commit).
     #[default]
     Sync,
 }
@@ -56,38 +56,39 @@ pub enum Durability {
 pub enum Change {
     /// Set `key` to `value`.
     Put { table: Table, key: Bytes, value: Bytes },
-    /// Remove `key`; absent is fine.
+    /// Remove `key`, if it exists.
     Delete { table: Table, key: Bytes },
     /// Remove every key in `start..end`.
     DeleteRange { table: Table, start: Bytes, end: Bytes },
 }
 
-/// Changes that happen together or not at all, in order.
+/// Changes that are applied atomically and in order.
 pub type Batch = Vec<Change>;
 
 /// Called with each key and value of a scan, in key order; `Break` ends the scan.
 pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// The reading half of a store, also of a frozen view of it.
+/// Read access to a store or to a snapshot of a store.
 pub trait Read {
     /// The value of `key`, if any.
     ///
     /// # Errors
-    /// When the engine cannot read: see [`StoreError`].
+    /// When the engine cannot read.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
     /// Visits `start..end` in key order (`None`: to the end of the table).
     ///
     /// # Errors
-    /// When the engine cannot read: see [`StoreError`]. Keys before the failure were visited.
+    /// When the engine cannot read. The keys before the failure have been visited.
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError>;
 
-    /// Visits `start..end` from the last key to the first one.
+    /// Visits `start..end` in reverse key order.
     ///
-    /// An engine that can't read backwards reads the whole span forwards, again for every [`BACK_ROWS`] visited keys.
+    /// The default implementation is for engines without reverse iteration. It scans the remaining range forwards once
+    /// for every [`BACK_ROWS`] visited keys.
     ///
     /// # Errors
-    /// See [`Self::scan`].
+    /// When the engine cannot read. Some keys may have been visited.
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let mut end = end.map(<[u8]>::to_vec);
         loop {
@@ -109,112 +110,110 @@ pub trait Read {
     }
 }
 
-/// Keys that [`Read::scan_back`] keeps in memory, and bytes of them, where an engine reads only forwards.
+/// Maximum number of entries that the default [`Read::scan_back`] buffers. `BACK_BYTES` limits their size.
 pub const BACK_ROWS: usize = 1_000;
 const BACK_BYTES: usize = 4 << 20;
 
-/// An ordered, durable, transactional map per [`Table`]: what every engine offers.
+/// The interface of every storage engine: an ordered, durable map for each [`Table`], changed by atomic batches.
 pub trait Store: Read + Send + Sync {
-    /// Applies `batch`: all or nothing, also across a crash.
+    /// Applies `batch` atomically, even across a crash.
     ///
     /// With [`Durability::Sync`] it returns after an fsync, which covers every earlier batch as well.
     ///
     /// # Errors
-    /// Nothing of the batch is visible after an error, except after [`StoreError::Fatal`], when nobody knows:
-    /// the store then answers everything with `Fatal` until it is opened again.
+    /// After an error, no part of the batch is visible. The exception is [`StoreError::Fatal`]: the outcome is unknown,
+    /// and all calls fail with `Fatal` until the store is reopened.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError>;
 
-    /// A frozen view of whole batches: later ones do not show in it. It waits for a batch that is being written.
+    /// Takes a snapshot that contains only whole batches. The call waits for a batch that is being written.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 
-    /// Figures for people and metrics. Cheap; estimates where the engine only has those.
+    /// Returns statistics for status output and metrics. The call is cheap, so some numbers may be estimates.
     fn stats(&self) -> StoreStats;
 }
 
-/// See [`Store::stats`].
+/// The statistics of a store, as returned by [`Store::stats`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
-    /// Engine name: `fjall`, `rocksdb`, `memory`, or that of a component.
+    /// The name of the engine: `fjall`, `rocksdb`, `memory`, or the name of a plugin.
     pub engine: &'static str,
     /// Keys in [`Table::Records`], estimated.
     pub records_estimate: u64,
     /// Bytes on disk.
     pub disk_bytes: u64,
-    /// What the disk has left.
+    /// How scarce free disk space is.
     pub free: FreeSpace,
-    /// The figures behind `free`. `None`: the store has no disk.
+    /// The byte counts from which `free` is derived. `None`: the store has no disk.
     pub disk: Option<DiskSpace>,
-    /// Batches applied since opening.
+    /// Batches applied since the store was opened.
     pub batches: u64,
-    /// Fsyncs that the store asked for since opening.
+    /// Fsyncs requested since the store was opened.
     pub fsyncs: u64,
-    /// Time that writers were held back by the engine since opening, microseconds.
+    /// How long the engine has stalled writers since the store was opened, in microseconds.
     pub stall_us: u64,
-    /// The second engine that takes the same batches, where there is one.
+    /// The statistics of the shadow engine, if one is configured.
     pub shadow: Option<ShadowStats>,
 }
 
-/// The file system of a store.
+/// The free space on the file system of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What the node could still write.
+    /// Bytes that the node can still write.
     pub free_bytes: u64,
     /// With less free space, the store refuses writes.
     pub reserve_bytes: u64,
 }
 
-/// How a second engine does that takes the same batches, and which nobody reads from. All since opening.
+/// The statistics of a shadow engine since the store was opened. A shadow engine gets the same batches as the primary
+/// engine, but serves no reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowStats {
-    /// Engine name: see [`StoreStats::engine`].
+    /// The name of the shadow engine.
     pub engine: &'static str,
-    /// What it is about.
     pub state: ShadowState,
-    /// Why it has ended; empty while it has not.
+    /// Why the shadow engine stopped. Empty while it runs.
     pub reason: String,
-    /// Batches that it has applied.
+    /// Batches that the shadow engine has applied.
     pub batches: u64,
-    /// Batches that the store has applied, and it has not.
+    /// Batches that the primary engine has applied and the shadow engine has not.
     pub lag: u64,
-    /// Bytes of those that wait for it.
+    /// The size of the batches that are queued for the shadow engine.
     pub queue_bytes: u64,
-    /// Entries of the store that it was filled with.
+    /// Existing entries that were copied from the primary engine to the shadow engine.
     pub filled: u64,
-    /// Entries that were read from both, when both had applied the same batches.
+    /// Entries that were compared between the two engines, after both had applied the same batches.
     pub compared: u64,
-    /// Those of them that were not the same.
+    /// Compared entries that differed between the two engines.
     pub differing: u64,
-    /// The first of those, for people.
+    /// Human-readable descriptions of the first differences.
     pub samples: Vec<String>,
-    /// Time that the store's own engine spent in writing the batches that went to both, nanoseconds. Without fsyncs.
+    /// Time that the primary engine spent writing the batches that both engines got, in nanoseconds. Excludes fsyncs.
     pub store_write_ns: u64,
-    /// The same of this engine.
+    /// Time that the shadow engine spent writing batches, in nanoseconds. Excludes fsyncs.
     pub write_ns: u64,
     /// Bytes on disk.
     pub disk_bytes: u64,
 }
 
-/// See [`ShadowStats::state`].
+/// The life cycle of a shadow engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ShadowState {
-    /// It is being opened.
     #[default]
     Opening,
-    /// It is being filled with what the store holds.
+    /// The existing entries of the primary engine are being copied to the shadow engine.
     Filling,
-    /// It holds what the store holds, but for the batches that wait for it, and is compared.
+    /// The shadow engine has all data except the queued batches, and is compared with the primary engine.
     Following,
-    /// It was too slow for the load and has missed batches: it has ended.
+    /// The shadow engine was too slow for the load, missed batches and has stopped.
     Behind,
-    /// It has ended with an error.
+    /// The shadow engine has stopped with an error.
     Failed,
 }
 
 impl ShadowState {
-    /// All of them.
     pub const ALL: [Self; 5] = [Self::Opening, Self::Filling, Self::Following, Self::Behind, Self::Failed];
 
-    /// Its name in metrics and status.
+    /// The name of the state in metrics and status output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -226,38 +225,40 @@ impl ShadowState {
         }
     }
 
-    /// Whether it takes no batches any more.
+    /// Whether the shadow engine has stopped taking batches.
     #[must_use]
     pub const fn has_ended(self) -> bool {
         matches!(self, Self::Behind | Self::Failed)
     }
 }
 
-/// Why a store could not do it.
+/// Why a store operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// No space left. Nothing of the batch was applied; reads go on.
+    /// The disk is full. No part of the batch was applied, and reads still work.
     #[error("the disk is full: {0}. Nothing of this batch was written; free some space")]
     Full(String),
-    /// Bytes on the disk are not what was written.
+    /// The engine detected corrupt data on the disk.
     #[error("the store is damaged: {0}. Its data must be restored from the other owners")]
     Corrupt(String),
-    /// The engine failed in a way that leaves its state unknown (a failed fsync for one). Never retried.
+    /// The engine's state is unknown after a failure, such as a failed fsync. The operation is never retried.
     #[error("the store has stopped: {0}. Restart the node; it recovers from what is on the disk")]
     Fatal(String),
-    /// The engine refused for a reason that passes.
+    /// A transient I/O error.
     #[error("the store could not read or write: {0}")]
     Io(String),
 }
 
-/// What a disk has left for an engine that gives space back by writing once more what is alive beside it.
+/// How scarce free disk space is. An engine that reclaims space by copying its live data (compaction) uses this to
+/// decide how urgently to compact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FreeSpace {
-    /// Nobody misses what is dead.
+    /// There is no urgent need to reclaim space.
     #[default]
     Enough,
-    /// Clients are refused, or soon will be: space has to be given back whatever that costs.
+    /// Client writes are rejected, or soon will be. The engine must reclaim space at any cost.
     Low,
-    /// What is left is for the log without which a node stops: only what needs no copies can be given back.
+    /// The remaining space is reserved for the epoch log, without which the node stops. The engine may only reclaim
+    /// space that needs no copying.
     Spent,
 }
