@@ -10,64 +10,68 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The answer to a client.
+/// The result of a client request.
 pub type Reply = Result<Answer, OpError>;
 
 /// The answer to a request that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// At least `acks` owners have stored the write, and at least `hints` fallback nodes keep a hint.
+    /// A put or a delete succeeded. At least `acks` owners have stored the write, and at least `hints` fallback nodes a
+    /// hint.
     Written {
         /// The timestamp of the write.
         written: Hlc,
-        /// Owners that have certainly stored it.
+        /// The number of owners that acknowledged the write.
         acks: u8,
         /// In causal keyspaces: the context for the client's next write of the key. It includes this write.
         context: Option<Context>,
-        /// Fallback nodes that have certainly stored a hint. Zero unless the request was sloppy.
+        /// The number of fallback nodes that stored a hint. Zero unless the request was sloppy.
         hints: u8,
     },
-    /// The versions that R owners have. None: the key is absent. Several: siblings.
+    /// The merged result of a read from R owners.
     Found {
-        /// Without tombstones and expired versions.
+        /// The live versions, without tombstones and expired versions. Empty if the key is absent; several are
+        /// siblings.
         versions: Vec<Version>,
         /// In causal keyspaces: the context of this read.
         context: Option<Context>,
         /// For [`Session::read`]: the latest timestamp, tombstones included. Zero where a plugin merges the values.
         latest: Hlc,
     },
-    /// At least `acks` owners have stored the operation, and at least `hints` fallback nodes keep a hint.
+    /// A data type operation succeeded. At least `acks` owners have stored it, and at least `hints` fallback nodes a
+    /// hint.
     Applied {
         /// The timestamp of the new version.
         written: Hlc,
-        /// Owners that have certainly stored it.
+        /// The number of owners that acknowledged the new version.
         acks: u8,
-        /// Fallback nodes that have certainly stored a hint.
+        /// The number of fallback nodes that stored a hint.
         hints: u8,
-        /// The data type's answer. `None`: it gave none, or the request was sent again and the answer is not known.
+        /// The data type's reply. `None`: the data type returned none, or this is a retry and the original reply is
+        /// unknown.
         reply: Option<Bytes>,
     },
-    /// The data type's answer to a question.
+    /// The result of a query on a data type.
     Viewed {
         /// `None`: the key is absent.
         answer: Option<Bytes>,
     },
     /// A page of keys.
     Listed {
-        /// The keys, in order; none if only their number was asked for.
+        /// The keys, in order. Empty if the client requested only a count.
         found: Vec<Listed>,
-        /// How many there are.
+        /// The number of keys in the page.
         count: u64,
-        /// The boundary behind which the next page begins. `None`: that was the last one.
+        /// The boundary at which the next page begins. `None`: this is the last page.
         rest: Option<Bytes>,
-        /// Bytes of all keys and values that were read for it.
+        /// The size of all keys and values that were read for the page.
         read_bytes: u64,
     },
     /// Changes for a watcher.
     Polled(Box<Polled>),
     /// The replies to the items of a batch.
     Batch {
-        /// One for each item, in order.
+        /// One reply for each item, in order.
         replies: Vec<Reply>,
     },
 }

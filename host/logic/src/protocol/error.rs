@@ -11,20 +11,19 @@ pub enum OpError {
     /// The cluster has no ring yet.
     #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
     Forming { joined: u32, expected: u32 },
-    /// This node may not write yet: the epoch log has not granted its incarnation, or it has not heard another member's
-    /// clock since it started.
+    /// This node may not write yet. The epoch log has not granted its incarnation, or it has not received another
+    /// member's clock since it started.
     #[error(
         "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
          the epoch log, or for the clock of another node. Nothing was done; send the request to another node"
     )]
     NotAdmitted,
-    /// No such keyspace.
     #[error("there is no keyspace with id {0}; nothing was done")]
     UnknownKeyspace(KeyspaceId),
-    /// The request contradicts itself or a limit.
+    /// The request has conflicting options, or violates a limit.
     #[error("{0}")]
     Invalid(String),
-    /// Beyond a limit of size.
+    /// A size or a count in the request exceeds its limit.
     #[error("{what} is {bytes}{}, the limit is {max}; nothing was done", unit(.what))]
     TooLarge { what: &'static str, bytes: u64, max: u64 },
     /// The node has reached its limit of running operations. Nothing was started.
@@ -53,7 +52,7 @@ pub enum OpError {
          the delete with the context of that answer"
     )]
     ContextNeeded,
-    /// The key has the most siblings that a key may have.
+    /// The key has reached the maximum number or total size of siblings.
     #[error(
         "the key has the most siblings that a key may have: {max}, or 16 MiB together. {}. {}",
         if *.acks == 0 && *.causal { "Nothing was written".into() }
@@ -61,10 +60,10 @@ pub enum OpError {
         unsettled(*.causal)
     )]
     TooManySiblings { max: u32, acks: u8, needed: u8, owners: u8, causal: bool },
-    /// The keyspace's data type did not do it. Nothing was written.
+    /// The keyspace's data type rejected the operation or failed. Nothing was written.
     #[error("{error}; nothing was written")]
     Type { error: TypeError },
-    /// In a causal keyspace the coordinator must store a write first, and this one can't.
+    /// The coordinator could not store the write locally, which a causal keyspace requires to allocate the dot.
     #[error(
         "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
          the version. Nothing was written; send the write to another node"
@@ -73,16 +72,17 @@ pub enum OpError {
     /// No owner of the key can be reached from this node.
     #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
     NoOwner,
-    /// The same request id is being worked on.
+    /// A request with the same id is still running on this node.
     #[error(
         "a request with this id is still running on this node, so this one was not started. Send it again later to get \
          the outcome"
     )]
     UnderWay,
-    /// No replica can tell yet whether an earlier attempt of this operation was applied. This one was not.
+    /// It is not known yet whether an earlier attempt applied this data type operation. This attempt was not applied.
     #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
     EarlierAttempt { silent: Vec<NodeId> },
-    /// This node's wall clock is ahead of most others by more than is allowed (negative: behind).
+    /// This node's wall clock differs too much from those of most other nodes. A negative offset means that it is
+    /// behind.
     #[error(
         "this node's clock is {} ms {} those of most other nodes; nothing was written. Send the write to another node, \
          and correct this node's clock (NTP)",
@@ -90,7 +90,7 @@ pub enum OpError {
         if *offset_ms < 0 { "behind" } else { "ahead of" }
     )]
     ClockOff { offset_ms: i64 },
-    /// Too many owners run a release that does not know the request.
+    /// Too many owners run a release that does not support the request.
     #[error(
         "{} a release that does not support this request or one of its options; nothing was done. Upgrade {}, then \
          send the request again",
@@ -117,7 +117,7 @@ fn unit(what: &str) -> &'static str {
     if what.starts_with("the number") { "" } else { " bytes" }
 }
 
-/// Why a retry can't be decided yet.
+/// Explains why the outcome of an earlier attempt is unknown. `silent` lists the nodes that did not answer.
 fn attempt(silent: &[NodeId]) -> String {
     if silent.is_empty() {
         return "another attempt of this operation is under way on another node".into();
@@ -141,7 +141,7 @@ fn runs(nodes: &[NodeId]) -> String {
     alloc::format!("{} {}", names(nodes), if nodes.len() == 1 { "runs" } else { "run" })
 }
 
-/// What a client or an operator does about too many siblings.
+/// The advice in the error message for too many siblings.
 const fn unsettled(causal: bool) -> &'static str {
     if causal {
         "Read the key, merge its siblings, and write the result with the context of that answer"
@@ -151,7 +151,7 @@ const fn unsettled(causal: bool) -> &'static str {
     }
 }
 
-/// What an error says of fallback nodes that keep hints.
+/// The clause of an error message that reports how many fallback nodes stored hints.
 fn stand_ins(hints: u8) -> String {
     match hints {
         0 => String::new(),

@@ -23,9 +23,9 @@ pub enum Input {
     Peer { from: NodeId, clock: Clocks, message: Message },
     /// A peer's clocks alone, which an idle peer sends periodically.
     Clock { from: NodeId, clock: Clocks },
-    /// The level that a peer's release supports: see [`crate::cluster::LEVEL`].
+    /// The feature level that a peer's release supports. See [`crate::cluster::LEVEL`].
     Supports { peer: NodeId, level: u32 },
-    /// This node's stream to a peer came up or broke. Requests that were in flight on it are lost.
+    /// This node's stream to a peer came up or broke. Requests that were in flight on the stream are lost.
     Link { peer: NodeId, up: bool },
     /// A peer opened a new stream to this node. Answers that it sent over the previous stream may be lost.
     Arrived { peer: NodeId },
@@ -35,7 +35,7 @@ pub enum Input {
     Done(Done),
     /// The new state of the cluster, after the node has applied entries of the epoch log.
     Cluster(Arc<State>),
-    /// The time of [`crate::node::Node::next_wake`] has come.
+    /// The timer for [`crate::node::Node::next_wake`] has fired.
     Tick,
     /// An operator requests anti-entropy of a partition (`None`: all) at once, including the writes of open epochs.
     Repair { partition: Option<PartitionId> },

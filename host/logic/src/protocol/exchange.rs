@@ -1,4 +1,7 @@
-//! What two owners of a partition say to each other when they compare what they hold: the words of the module `sync`.
+//! The messages and disk jobs of anti-entropy, in which two owners compare a partition and exchange what differs.
+//!
+//! A session narrows down the differences in steps: the root digest, the bucket digests, the slice digests of a
+//! [`Sketch`], and the fingerprints of single records. The *initiator* sends the requests, and the *responder* answers.
 
 use crate::index::digest::{Range, Sums};
 use crate::model::id::{Epoch, Key};
@@ -7,181 +10,172 @@ use crate::model::version::Version;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// From the owner that compares.
+/// An anti-entropy request from the owner that initiated the session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncAsk {
-    /// Are our sums equal?
+    /// Asks whether the root digests of the two owners are equal.
     Root {
-        /// Which sums.
         range: Range,
-        /// Hash of the code that settles the keyspaces in it.
+        /// A hash of the plugins that resolve conflicts in the range's keyspaces.
         code: u64,
-        /// Their root.
+        /// The initiator's root digest of the range.
         root: u128,
     },
-    /// Which keys of these buckets differ?
+    /// Asks which records differ in the sketched buckets.
     Sketches {
-        /// Of which records.
         range: Range,
-        /// Enters every hash of this session: two keys that look alike in one do not in the next.
+        /// Seeds every hash of the session, so that a hash collision does not recur in the next session.
         nonce: u64,
-        /// One per bucket.
+        /// One sketch per bucket.
         sketches: Vec<Sketch>,
     },
-    /// Take these records, and give me those.
+    /// Sends records to the responder, and requests records that the initiator lacks.
     Mend {
-        /// Of which records.
         range: Range,
-        /// As before.
+        /// The session's hash seed, with which the fingerprints in `wants` were computed.
         nonce: u64,
-        /// What the other one may lack.
+        /// Records that the responder may lack.
         records: Vec<(Key, Record)>,
-        /// What the asker lacks.
+        /// The fingerprints of the records that the initiator lacks.
         wants: Vec<Prints>,
-        /// Of the first bucket of those, only engine keys after this one; empty: from the start.
+        /// In the first bucket of `wants`, skip the engine keys up to and including this key. Empty: skip none.
         after: Bytes,
     },
-    /// Give me what you hold of buckets of which I hold nothing.
+    /// Requests all records of buckets that are empty on the initiator.
     Pull {
-        /// Of which records.
         range: Range,
-        /// Which buckets, in order.
+        /// The buckets, in ascending order.
         buckets: Vec<u16>,
-        /// Only engine keys after this one; empty: from the start.
+        /// Resume after this engine key. Empty: from the start.
         after: Bytes,
     },
 }
 
-/// From the other owner.
+/// The responder's answer to a [`SyncAsk`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncAnswer {
-    /// The roots are equal.
+    /// The root digests are equal.
     Same,
-    /// It settles keyspaces of this partition with other code: nothing is compared.
+    /// The responder resolves this partition's conflicts with different plugins, so nothing is compared.
     Drift,
-    /// The roots differ: the low halves of all sums, by bucket.
+    /// The root digests differ. Contains the low 64 bits of each bucket's digest.
     Sums(Vec<u64>),
-    /// The keys that differ.
+    /// The responder's fingerprints in the slices that differ from the initiator's sketches.
     Lists {
-        /// One per bucket that differs; others hold the same.
+        /// One list for each bucket that differs.
         lists: Vec<List>,
-        /// How many of the sketches were looked at: the rest must be asked for again.
+        /// The number of sketches that the responder processed. The initiator must send the remaining sketches again.
         covered: u32,
     },
-    /// Records that the asker may lack.
+    /// Records that the initiator may lack.
     Records {
-        /// Not all of them, if `more`.
         records: Vec<(Key, Record)>,
-        /// There is more, but not in one message.
+        /// Whether further records did not fit into this message.
         more: bool,
-        /// Where a [`SyncAsk::Pull`] goes on, or what a [`SyncAsk::Mend`] wants.
+        /// The value of `after` with which the next [`SyncAsk::Pull`] or [`SyncAsk::Repair`] resumes.
         next: Bytes,
-        /// So many versions that the asker sent were not taken.
+        /// The number of the initiator's versions that the responder did not store.
         refused: u32,
     },
-    /// It can't now.
     Refused(SyncRefused),
 }
 
-/// Why an owner does not compare now. Nothing changed.
+/// Why an owner refused an anti-entropy request. Nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SyncRefused {
-    /// It is in another epoch. The node that is behind must catch up first.
+    /// The responder is in another epoch. The node that is behind must catch up first.
     #[error("it is in epoch {0}")]
     OtherEpoch(Epoch),
-    /// It compares as much as it can already.
+    /// The responder has reached its limit of concurrent anti-entropy requests.
     #[error("it is busy with other comparisons")]
     Busy,
-    /// It has no digests of that range for that epoch alone, because it holds records of a later epoch.
+    /// The responder has records of a later epoch, and no digests of the range that exclude those records.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
-    /// It is no owner, or the asker is none, as far as it knows.
+    /// In the responder's ring, the responder or the initiator does not own the partition.
     #[error("one of the two nodes does not own that partition")]
     NotOwner,
-    /// Its store failed.
     #[error("its store failed")]
     Store,
-    /// It is in the same epoch and has other tables: see [`crate::protocol::message::Refused::OtherTable`].
+    /// The two nodes have different rings in the same epoch. One of them has applied the epoch log incorrectly.
     #[error("its table of owners differs from ours in the same epoch")]
     OtherTable,
 }
 
-/// What one owner holds in a bucket, in few bytes: the keys are dealt to 2^bits slices by hash.
+/// A compact summary of an owner's records in one bucket. Keys are hashed into 2^bits slices, each with one digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sketch {
-    /// Which bucket.
     pub bucket: u16,
-    /// How many slices: 0 to [`SLICE_BITS_MAX`].
+    /// The base-2 logarithm of the number of slices, from 0 to [`SLICE_BITS_MAX`].
     pub bits: u8,
-    /// One sum per slice.
+    /// One digest per slice: the wrapping sum of the fingerprints of its records.
     pub sums: Vec<u64>,
 }
 
-/// Most slices of a bucket, as a power of two: 32 KiB of sums.
+/// The base-2 logarithm of the maximum number of slices in a bucket. The largest sketch has 32 KiB of digests.
 pub const SLICE_BITS_MAX: u8 = 12;
 
-/// What one owner holds in the slices of a bucket that differ.
+/// The fingerprints of an owner's records in those slices of a bucket that differ from the other owner's sketch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
-    /// Which bucket.
     pub bucket: u16,
-    /// As in the sketch.
+    /// The `bits` of the [`Sketch`] that this list answers.
     pub bits: u8,
-    /// The slices that differ, in order.
+    /// The slices that differ, in ascending order.
     pub slices: Vec<u16>,
-    /// One print per record in those slices, in order.
+    /// The sorted fingerprints of the records in `slices`.
     pub prints: Vec<u64>,
-    /// Not everything that differs is here.
+    /// Whether the list was truncated, so that further differences remain.
     pub more: bool,
 }
 
-/// Some records of a bucket, by their prints: hash(nonce, key, record digest), 64 bits of it. With 32, of two million
-/// records that are handed over one would be taken for another one now and then, and lost.
+/// Identifies records of a bucket by their fingerprints: 64-bit hashes of the nonce, the key and the record digest.
+/// With 32 bits, a transfer of two million records would occasionally lose a record to a collision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prints {
-    /// Which bucket.
     pub bucket: u16,
-    /// In order.
+    /// Sorted in ascending order.
     pub prints: Vec<u64>,
 }
 
-/// Something to be read for a comparison: `sync::found` does it.
+/// A local read for an anti-entropy session. [`crate::replica::sync`] executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// The sums of a range, from memory.
+    /// Get the bucket digests of a range from memory.
     Sums(Range),
-    /// Sketches of these buckets, as many as fit.
+    /// Compute the sketches of as many of these buckets as fit into one message.
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
-    /// What we hold where these sketches differ from ours.
+    /// List the local fingerprints in the slices that differ from the peer's sketches.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// What we hold and these lists do not, and the other way round. `after`: only what we hold, as we hand it over,
-    /// and of the first list what comes after that engine key.
+    /// Find the local records that the peer's lists lack, and the listed records that this node lacks. With `after` (a
+    /// partition handover), find only the local records, and start the first list after that engine key.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
-    /// Those that the asker sent and that became something else, and the records that it wants: of the first bucket,
-    /// those after an engine key.
+    /// Read the `sent` records whose local digest differs after the merge, and the records that the peer `wants`. The
+    /// first wanted bucket starts after the engine key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
-    /// Records of these buckets, in order, after an engine key; `whole`: or nothing, if one of them is damaged.
+    /// Read the records of these buckets in order, after the engine key `after`. With `whole`, a damaged record fails
+    /// the read.
     Page { range: Range, buckets: Vec<u16>, after: Bytes, whole: bool },
 }
 
-/// What was found.
+/// The result of an anti-entropy [`Work`] item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// See [`crate::index::digest::Digests::sums`].
+    /// The bucket digests of the range. `None`: this node has no digests for that range and epoch.
     Sums(Option<Sums>),
-    /// Of as many buckets as fit, in order; at least one.
+    /// The sketches of as many buckets as fit into one message, in order, and at least one.
     Sketches(Vec<Sketch>),
-    /// See [`SyncAnswer::Lists`].
+    /// The contents of a [`SyncAnswer::Lists`].
     Lists { lists: Vec<List>, covered: u32 },
-    /// For [`SyncAsk::Mend`]; not all of it, if `more`: the rest comes after `next`.
+    /// The contents of a [`SyncAsk::Repair`]. If `more` is set, further records follow after the engine key `next`.
     Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes },
-    /// See [`SyncAnswer::Records`].
+    /// The contents of a [`SyncAnswer::Records`].
     Records { records: Vec<(Key, Record)>, more: bool, next: Bytes },
-    /// The store can't read.
+    /// The store failed to read, or the peer's sketch was malformed.
     Failed,
 }
 
-/// Bytes that a record costs on the wire, about.
+/// The approximate size of a record and its key in a message, in bytes.
 #[must_use]
 pub fn record_bytes(key: &Key, record: &Record) -> usize {
     let value = |v: &Version| 48 + v.value_bytes();
@@ -194,7 +188,7 @@ fn records_bytes(records: &[(Key, Record)]) -> usize {
 }
 
 impl SyncAsk {
-    /// Which records it is about.
+    /// The range of records that the request compares.
     #[must_use]
     pub fn range(&self) -> Range {
         match self {
@@ -205,7 +199,7 @@ impl SyncAsk {
         }
     }
 
-    /// Bytes on the wire, about.
+    /// The approximate encoded size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         24 + match self {
@@ -220,7 +214,7 @@ impl SyncAsk {
 }
 
 impl SyncAnswer {
-    /// Bytes on the wire, about.
+    /// The approximate encoded size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         24 + match self {

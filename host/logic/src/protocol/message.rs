@@ -1,4 +1,4 @@
-//! Messages between nodes about data. The server encodes and sends them.
+//! The messages that nodes exchange to read, write and repair data. The server encodes and sends them.
 
 use crate::cluster::TableDigest;
 use crate::index::receipt::ReceiptId;
@@ -14,147 +14,123 @@ use crate::protocol::page::{Page, PageAsk};
 use crate::protocol::request::Request;
 use bytes::Bytes;
 
-/// Matches an answer to its request. The node that sends the request chooses it.
+/// Correlates an answer with its request. The node that sends the request chooses the tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Tag(pub u64);
 
-/// One message. Each frame of messages also has the clock of the sender.
+/// A message between two nodes. Messages are sent in frames, and each frame also carries the sender's clocks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Message {
     /// The coordinator asks an owner to merge a version into its record.
     Write {
-        /// Comes back in [`Message::Written`].
         tag: Tag,
-        /// The key of the record.
         key: Key,
-        /// The version to merge.
         version: Version,
-        /// Dots that the version supersedes.
+        /// The dots that the version supersedes.
         past: Context,
-        /// A client's write: refuse it if the record has a later timestamp.
+        /// Set for a client's write, as opposed to a repair. The owner rejects it if the record has a later timestamp.
         fresh: bool,
-        /// A majority of the replicas stored the fresh write with its timestamp: merge it, also below a later one.
+        /// The timestamp of the fresh write is final, because a majority stored it. The owner must merge the write even
+        /// if the record has a later timestamp.
         ordered: bool,
-        /// The coordinator's partition assignment in the epoch of the version. Only checked for fresh writes: a
-        /// repaired version may be older than any known assignment.
+        /// The digest of the coordinator's ring in the version's epoch. Only checked for fresh writes, because a
+        /// repaired version may be older than any known ring.
         table: TableDigest,
-        /// The durability that the answer must promise.
+        /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
-        /// Of a version that an operation on a data type has just made: the receipt that the owner stores with it.
+        /// If a data type operation produced the version: the receipt that the owner stores with the version.
         receipt: Option<ReceiptId>,
     },
-    /// The coordinator asks an owner whether it has an operation. Answered by [`Message::Written`]. See `node::recall`.
+    /// The coordinator of a retry asks an owner whether it has a receipt for a data type operation. The answer is
+    /// [`Message::Written`]. See `node::requests::dedup`.
     Recall {
-        /// Comes back in [`Message::Written`].
         tag: Tag,
-        /// The key of the record.
         key: Key,
-        /// The operation.
+        /// Identifies the operation.
         id: ReceiptId,
-        /// The timestamp of the retry: from then on, the owner applies no attempt with an earlier one.
+        /// The timestamp of the retry. The owner promises not to apply any attempt with an earlier timestamp.
         claim: Hlc,
     },
-    /// The coordinator asks a fallback node to keep a hint: a write for an owner that is down, to be delivered later.
+    /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
     Keep {
-        /// Comes back in [`Message::Written`].
         tag: Tag,
-        /// The owner that gets the write later.
+        /// The owner to which the fallback node must deliver the hint.
         owner: NodeId,
-        /// The key of the record.
         key: Key,
-        /// The version to merge.
         version: Version,
-        /// Dots that the version supersedes.
+        /// The dots that the version supersedes.
         past: Context,
-        /// The coordinator's partition assignment in the epoch of the version.
+        /// The digest of the coordinator's ring in the version's epoch.
         table: TableDigest,
-        /// The durability that the answer must promise.
+        /// The durability that the fallback node must reach before it acknowledges.
         durability: Durability,
     },
-    /// The answer to [`Message::Write`], [`Message::Recall`] and [`Message::Keep`].
+    /// The answer to [`Message::Write`], [`Message::Dedup`] and [`Message::StoreHint`].
     Written {
-        /// The tag of the request.
         tag: Tag,
-        /// What the owner, or the fallback node, did.
         outcome: WriteOutcome,
     },
     /// The coordinator reads a record from an owner.
     Read {
-        /// Comes back in [`Message::Found`].
         tag: Tag,
-        /// The key of the record.
         key: Key,
         /// The coordinator's epoch.
         epoch: Epoch,
-        /// The coordinator's partition assignment in that epoch.
+        /// The digest of the coordinator's ring in `epoch`.
         table: TableDigest,
-        /// The whole record, or its digest.
+        /// Whether to return the whole record or its digest.
         want: Want,
     },
     /// The answer to [`Message::Read`].
     Found {
-        /// The tag of the request.
         tag: Tag,
-        /// What the owner has.
         outcome: ReadOutcome,
     },
     /// The coordinator reads a page of records from an owner.
     List {
-        /// Comes back in [`Message::Listed`].
         tag: Tag,
         /// The coordinator's epoch.
         epoch: Epoch,
-        /// The coordinator's partition assignment in that epoch.
+        /// The digest of the coordinator's ring in `epoch`.
         table: TableDigest,
-        /// Which records.
         ask: PageAsk,
     },
     /// The answer to [`Message::List`].
     Listed {
-        /// The tag of the request.
         tag: Tag,
-        /// What the owner has.
         outcome: PageOutcome,
     },
     /// A node that does not own the key passes the client's request to an owner. A request is forwarded once at most.
     Forward {
-        /// Comes back in [`Message::Forwarded`].
         tag: Tag,
-        /// The client's request.
         request: Request,
-        /// How long the client will still wait, milliseconds.
+        /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: the incarnation of the owner that got the first attempt and remembers it. A later incarnation
-        /// must not serve the request. Zero: any may.
+        /// For a retry: the incarnation of the owner that got the first attempt. A later incarnation has lost its retry
+        /// cache, and must not serve the request. Zero: any incarnation may serve it.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
     Forwarded {
-        /// The tag of the request.
         tag: Tag,
-        /// The reply for the client.
         reply: Reply,
     },
-    /// An owner compares its records with another owner (anti-entropy). See the module `sync`.
+    /// A request of an anti-entropy session, in which an owner compares its records with another owner.
     Sync {
-        /// Comes back in [`Message::Synced`].
         tag: Tag,
-        /// The sender's partition assignment in the epoch of the request.
+        /// The digest of the sender's ring in the epoch of the request.
         table: TableDigest,
-        /// The step of the session.
         ask: SyncAsk,
     },
     /// The answer to [`Message::Sync`].
     Synced {
-        /// The tag of the request.
         tag: Tag,
-        /// The answer.
         answer: SyncAnswer,
     },
 }
 
 impl Message {
-    /// What connects a request with its answer.
+    /// The tag that correlates a request with its answer.
     #[must_use]
     pub const fn tag(&self) -> Tag {
         match self {
@@ -167,7 +143,7 @@ impl Message {
         }
     }
 
-    /// True for answers. The other node waits for them, and asks again if one is lost.
+    /// Whether the message answers a request. If an answer is lost, the requesting node sends its request again.
     #[must_use]
     pub const fn is_answer(&self) -> bool {
         match self {
@@ -182,9 +158,9 @@ impl Message {
 /// How much of a record a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Want {
-    /// All of it.
+    /// The whole record.
     Record,
-    /// Its hash, to be compared with another owner's record.
+    /// Only the record's digest, to compare with another owner's record.
     Digest,
 }
 
@@ -193,34 +169,34 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Held,
-    /// This node's own store has the version, and assigned its counter. Other nodes never answer this.
+    /// The local store has stored the version and allocated its dot. Peers never send this outcome.
     Minted {
-        /// See [`crate::model::id::Dot::counter`].
+        /// The counter of the allocated dot.
         counter: u64,
     },
-    /// This node's own store has applied an operation on a data type. Other nodes never answer this.
+    /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
-        /// See [`crate::model::id::Dot::counter`].
+        /// The counter of the allocated dot.
         counter: u64,
-        /// The new state.
+        /// The state of the data type after the operation.
         state: Bytes,
-        /// Versions that the operation started from, in the store and at its coordinator. The new version replaces
-        /// them.
+        /// The dots of the versions that the operation started from, in the store and in the quorum read. The new
+        /// version replaces those versions.
         past: Context,
-        /// The data type's answer for the client.
+        /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
-    /// The answer to [`Message::Recall`]: a version that contains the operation, and the record; `None`: the owner does
-    /// not hold the operation.
+    /// The answer to [`Message::Dedup`]: the dot of a version that contains the operation, and the owner's record.
+    /// `None`: the owner has no receipt for the operation.
     Recalled(Option<(Dot, Record)>),
-    /// The data type refused the operation or failed: nothing was written. Other nodes never answer this.
+    /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),
-    /// The record has a later timestamp than this fresh write. The coordinator must write again with a later one.
+    /// The record has a later timestamp than this client write. The coordinator must retry with a greater timestamp.
     StaleStamp {
         /// The latest timestamp in the record.
         latest: Hlc,
     },
-    /// The owner no longer accepts writes of that epoch.
+    /// The owner no longer accepts writes from the version's epoch.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,
@@ -230,7 +206,7 @@ pub enum WriteOutcome {
 }
 
 impl WriteOutcome {
-    /// True when the owner has stored the write.
+    /// Whether the owner has stored the write.
     #[must_use]
     pub const fn is_held(&self) -> bool {
         matches!(self, Self::Held | Self::Minted { .. } | Self::Applied { .. } | Self::Recalled(Some(_)))
@@ -240,80 +216,74 @@ impl WriteOutcome {
 /// The result of a read on one owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
-    /// The record; an absent one is the empty record.
+    /// The owner's record, which is empty if the key is absent.
     Record(Record),
-    /// The hash of the record.
+    /// The digest of the owner's record.
     Digest(u64),
-    /// The node no longer accepts reads of that epoch, or owned the partition only in that epoch.
+    /// The node no longer accepts reads from the request's epoch, or has lost the partition since that epoch.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,
     },
-    /// The owner refused.
     Refused(Refused),
 }
 
 /// The result of reading a page of records on one owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PageOutcome {
-    /// The page.
     Page(Page),
-    /// As [`ReadOutcome::StaleEpoch`].
+    /// The node no longer accepts reads from the request's epoch, or has lost the partition since that epoch.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,
     },
-    /// The owner refused.
     Refused(Refused),
 }
 
-/// Why an owner refused a request. Nothing changed there.
+/// Why an owner refused a request. The owner's data is unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum Refused {
-    /// It does not own the partition in its epoch.
+    /// The node does not own the partition in its current epoch.
     #[error("it does not own the partition")]
     NotOwner,
-    /// It does not know the keyspace yet.
     #[error("it does not know the keyspace yet")]
     UnknownKeyspace,
-    /// The write's timestamp is ahead of the owner's wall clock, and so is the coordinator's wall clock.
+    /// The write's timestamp and the coordinator's wall clock are both too far ahead of the owner's wall clock.
     #[error("the coordinator's clock is ahead of its own")]
     StampFromFuture,
-    /// The value is not what the coordinator hashed.
+    /// The value does not match the coordinator's checksum.
     #[error("the value arrived damaged")]
     Damaged,
-    /// Its queues are full.
+    /// The owner's queues are full.
     #[error("it is busy")]
     Busy,
-    /// Its disk is full.
     #[error("its disk is full")]
     DiskFull,
-    /// Its store failed.
     #[error("its store failed")]
     Store,
-    /// The key holds as many siblings as are allowed: its writers do not say what they have seen, or its resolver
-    /// fails.
+    /// The key has the maximum number of siblings. Its writers send no causal context, or its resolver fails.
     #[error("too many siblings")]
     TooManySiblings,
     /// The key's causal context has too many actors or gaps.
     #[error("the key's causal context is too large")]
     ContextTooLarge,
-    /// The record of the key on its disk is damaged. It will be restored from the other owners.
+    /// The owner's stored record is corrupt. The owner will restore it from the other owners.
     #[error("its record of the key is damaged")]
     DamagedRecord,
-    /// The epoch of the write is closed: all its writes are on the owners' disks, so this is a late copy.
+    /// Tombstone GC has closed the write's epoch. All writes of that epoch are already on the owners' disks, so this
+    /// message is a delayed duplicate.
     #[error("the write belongs to an epoch that tombstone GC has closed")]
     Closed,
-    /// The hints that it keeps for other nodes have reached their limit.
     #[error("its hints for other nodes have reached their limit")]
     HintsFull,
-    /// It is in the coordinator's epoch and has other tables: one of the two has applied the epoch log wrongly.
+    /// The owner's ring differs from the coordinator's in the same epoch. One of the two nodes has applied the epoch
+    /// log incorrectly.
     #[error("its table of owners differs from the coordinator's in the same epoch; the nodes' logs say what to do")]
     OtherTable,
 }
 
 impl Refused {
-    /// True when the same request may succeed later.
+    /// Whether the same request may succeed later.
     #[must_use]
     pub fn passes(self) -> bool {
         match self {

@@ -1,7 +1,7 @@
-//! The operations that clients request, and what the rest of the node must know about each.
+//! The operations that clients request, and their properties.
 //!
-//! Rate limits, the audit log, metrics, rights and forwarding all ask this module, and do not match on [`Operation`].
-//! No match here has a wildcard arm, so the compiler names every fact that a new operation lacks.
+//! Rate limits, the audit log, metrics, rights and forwarding all use these properties, and do not match on
+//! [`Operation`]. No match here has a wildcard arm, so the compiler reports every property that a new operation lacks.
 
 use crate::cluster::QUERIES_LEVEL;
 use crate::cluster::access::Right;
@@ -69,7 +69,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => Right::$right,)* }
             }
 
-            /// The lowest level of a release that can coordinate an operation of this kind.
+            /// The lowest feature level at which a node can coordinate an operation of this kind.
             #[must_use]
             pub const fn level(self) -> u32 {
                 match self { $(Self::$kind => $level,)* }
@@ -191,7 +191,8 @@ impl Operation {
         bytes
     }
 
-    /// How many operations this one counts for in the coordinator's limit. Each item of a batch counts.
+    /// How much this operation counts towards the coordinator's limit of operations. Each item of a batch counts as
+    /// one.
     #[must_use]
     pub fn count(&self) -> usize {
         match self.target() {
@@ -206,7 +207,7 @@ impl Operation {
         matches!(self.kind().right(), Right::Read)
     }
 
-    /// Whether the operation is a long poll, whose duration is no latency.
+    /// Whether the operation is a long poll, whose duration must not be measured as latency.
     #[must_use]
     pub fn is_long_poll(&self) -> bool {
         matches!(self, Self::Watch(poll) if poll.waits)

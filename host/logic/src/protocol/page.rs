@@ -1,8 +1,8 @@
-//! Pages: records of one keyspace in one partition, in the order of their engine keys. Ranges over sort keys and scans
-//! of a keyspace are made of them.
+//! Pages of records, the unit in which ranges and scans are read. A page has records of one keyspace and one partition,
+//! in the order of their engine keys.
 //!
-//! The coordinator reads a page from its own disk. It sends the other owners a hash for each record of the page, and
-//! they answer with what they hold otherwise. So a value that owners agree on travels to the client and nowhere else.
+//! The coordinator reads a page from its own disk, and sends the other owners a fingerprint of each record. Those
+//! owners return only the records that differ. So a value on which the owners agree is sent only to the client.
 
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -12,23 +12,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// Records of a keyspace in one partition, between two engine keys: see [`Key::engine_key`].
+/// A range of [engine keys](Key::engine_key) within one partition, restricted to one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// The keyspace.
     pub keyspace: KeyspaceId,
-    /// The partition.
     pub partition: PartitionId,
-    /// The least engine key that may be in it.
+    /// The inclusive lower bound.
     pub start: Bytes,
-    /// The least engine key above it.
+    /// The exclusive upper bound.
     pub end: Bytes,
-    /// Read it from the last key to the first one. Only for a span within one partition key.
+    /// Whether to read in descending order. Only valid for a span within one partition key.
     pub reverse: bool,
 }
 
 impl Span {
-    /// The sort keys of `key`'s partition key from `from` up to, and without, `to`. `None`: to the last one.
+    /// The span of the sort keys `from..to` under the partition key of `key`. `None`: no upper bound.
     #[must_use]
     pub fn of_sort_keys(key: &Key, partition_bits: u8, from: &[u8], to: Option<&[u8]>) -> Self {
         let key = Key { sort_key: Bytes::new(), ..key.clone() };
@@ -43,39 +41,37 @@ impl Span {
         }
     }
 
-    /// All of a partition.
+    /// The span of all records of a keyspace in one partition.
     #[must_use]
     pub fn of_partition(keyspace: KeyspaceId, partition: PartitionId) -> Self {
         let (start, end) = partition.engine_keys();
         Self { keyspace, partition, start, end, reverse: false }
     }
 
-    /// Its keyspace and its partition.
     #[must_use]
     pub const fn place(&self) -> (KeyspaceId, PartitionId) {
         (self.keyspace, self.partition)
     }
 
-    /// True when no key lies in it.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.start >= self.end
     }
 
-    /// Whether a record belongs to it.
+    /// Whether the engine key is within the span's bounds and belongs to its keyspace.
     #[must_use]
     pub fn holds(&self, engine_key: &[u8]) -> bool {
         let keyspace = engine_key.get(4..8).is_some_and(|bytes| bytes == self.keyspace.0.to_be_bytes());
         keyspace && self.start[..] <= *engine_key && *engine_key < self.end[..]
     }
 
-    /// The boundary right behind a key, in the direction of reading.
+    /// The boundary directly after a key, in reading direction.
     #[must_use]
     pub fn after(&self, engine_key: &[u8]) -> Bytes {
         if self.reverse { Bytes::copy_from_slice(engine_key) } else { [engine_key, &[0]].concat().into() }
     }
 
-    /// What was read up to a boundary, and what is left behind it.
+    /// Splits the span at a boundary into the part that is read first and the rest.
     #[must_use]
     pub fn split(&self, boundary: &Bytes) -> (Self, Self) {
         let lower = Self { end: boundary.clone(), ..self.clone() };
@@ -83,7 +79,7 @@ impl Span {
         if self.reverse { (upper, lower) } else { (lower, upper) }
     }
 
-    /// The boundary of these two that is met first.
+    /// Returns the boundary that comes first in reading direction. `None` stands for the end of the span.
     #[must_use]
     pub fn nearest(&self, one: Option<Bytes>, other: Option<Bytes>) -> Option<Bytes> {
         match (one, other) {
@@ -93,7 +89,7 @@ impl Span {
     }
 }
 
-/// Where the partition key of an engine key ends, and its sort key begins.
+/// The offset in an engine key at which the partition key ends and the sort key begins.
 #[must_use]
 pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
     // The partition key ends with 00 01, and a 00 within it is followed by FF.
@@ -101,13 +97,13 @@ pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
     Some(8 + engine_key.get(8..)?.windows(2).position(ends)? + 2)
 }
 
-/// The least engine key above all that have this partition key. `engine_key` is one of them, or begins like them.
+/// The exclusive upper bound of all engine keys with the partition key of `engine_key`. The argument needs no sort key.
 #[must_use]
 pub fn behind_partition_key(engine_key: &[u8]) -> Option<Bytes> {
     partition_key_end(engine_key).map(|end| behind(&engine_key[..end]))
 }
 
-/// The least engine key above all that begin with `prefix`, which ends with the mark of a partition key.
+/// The exclusive upper bound of all engine keys with `prefix`, which must end with the terminator of a partition key.
 fn behind(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -116,48 +112,45 @@ fn behind(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
-/// What a list shows.
+/// What a range or a scan returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Show {
     /// Keys with their values.
     #[default]
     Values,
-    /// Keys, with what is known of their values: sizes, timestamps, expiry.
+    /// Keys with the metadata of their values: sizes, timestamps and expiry.
     Keys,
     /// Each partition key once, with its first sort key.
     PartitionKeys,
-    /// How many keys there are.
+    /// Only the number of keys.
     Count,
 }
 
-/// A client's question for a page.
+/// A client's request for one page of a range or a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
-    /// Where.
     pub span: Span,
-    /// What is shown.
     pub show: Show,
-    /// Most keys that are shown.
+    /// Maximum number of keys to return.
     pub limit: u32,
-    /// Part of a scan: requests for single keys go first.
+    /// Whether the page belongs to a scan, which has lower priority than requests for single keys.
     pub scans: bool,
 }
 
-/// One key that a list shows.
+/// One key of a page, as the client receives it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
-    /// The key.
     pub key: Key,
-    /// What a get of the key would show; without values if only keys were asked for.
+    /// The versions that a get would return. Their values are empty if the client requested only keys.
     pub versions: Vec<Version>,
     /// In causal keyspaces: the context of this read.
     pub context: Option<Context>,
-    /// Bytes of the values of all versions.
+    /// The total size of the values of all versions, even if the values are omitted.
     pub value_bytes: u64,
 }
 
 impl Listed {
-    /// Bytes that it takes in an answer, at most.
+    /// An upper bound of the encoded size in an answer, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let versions: usize = self.versions.iter().map(|version| 32 + version.value_bytes()).sum();
@@ -166,48 +159,48 @@ impl Listed {
     }
 }
 
-/// What an owner is asked for: a page of its records.
+/// The coordinator's request to an owner for a page of its records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PageAsk {
-    /// Where.
     pub span: Span,
-    /// Most records of the answer.
+    /// Maximum number of records in the answer.
     pub records_max: u32,
-    /// Bytes of the answer, about. One record may be larger.
+    /// Approximate size limit of the answer, in bytes. A single record may exceed it.
     pub bytes_max: u32,
-    /// Records that the asker has, by their [`print`], in the order of reading: the answer leaves them out.
+    /// The [`fingerprint`] of each record that the coordinator already has, in reading order. The answer omits these
+    /// records.
     pub known: Vec<u64>,
-    /// Read only these sorted engine keys; an absent one has the empty record. Only for a node's own store.
+    /// Read only these sorted engine keys, and return an empty record for an absent key. Only valid for the local
+    /// store.
     pub only: Option<Vec<Bytes>>,
-    /// See [`Listing::scans`].
+    /// Whether the page belongs to a scan, and so is read with low priority.
     pub scans: bool,
 }
 
 /// A record with its engine key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// See [`Key::engine_key`].
     pub engine_key: Bytes,
-    /// See [`print`].
+    /// The [`fingerprint`] of the record and its key.
     pub print: u64,
     /// The record, tombstones included.
     pub record: Record,
 }
 
-/// What an owner holds of a span.
+/// An owner's answer to a [`PageAsk`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// Records that the asker does not have, in the order of reading.
+    /// The records that the coordinator does not have, in reading order.
     pub rows: Vec<Row>,
-    /// Positions in [`PageAsk::known`] of records that the owner did not meet: it has others under their keys, or none,
-    /// or they lie behind `stop`.
+    /// The indices in [`PageAsk::known`] of the records that the owner did not find. The owner has a different record
+    /// or none for those keys, or they are beyond `stop`.
     pub missing: Vec<u32>,
-    /// The boundary at which the owner stopped reading; `None`: the page goes to the end of the span.
+    /// The boundary at which the owner stopped reading. `None`: the page reaches the end of the span.
     pub stop: Option<Bytes>,
 }
 
 impl Page {
-    /// Bytes that it takes, about.
+    /// The approximate size of the page in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let row = |row: &Row| 32 + row.engine_key.len() + record_bytes(&row.record);
@@ -215,13 +208,13 @@ impl Page {
     }
 }
 
-/// Bytes of the values and the past of a record.
+/// The size of a record's values and superseded dots, in bytes.
 #[must_use]
 pub fn record_bytes(record: &Record) -> usize {
     record.past().bytes() + record.versions().iter().map(Version::value_bytes).sum::<usize>()
 }
 
-/// A hash of a record and its key. Equal hashes, equal records.
+/// Hashes a record with its key. Owners treat records with equal fingerprints as equal.
 #[must_use]
 pub fn print(engine_key: &[u8], record: &Record) -> u64 {
     xxh3_64_with_seed(&record.digest().to_le_bytes(), xxh3_64(engine_key))
@@ -240,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_span_of_sort_keys_holds_those_and_no_others(
+        fn a_span_of_sort_keys_contains_exactly_those_keys(
             p: Vec<u8>, other: Vec<u8>, s: Vec<u8>, from: Vec<u8>, to: Option<Vec<u8>>,
         ) {
             let span = Span::of_sort_keys(&key(&p, b"ignored"), PARTITION_BITS, &from, to.as_deref());
@@ -250,12 +243,13 @@ mod tests {
         }
 
         #[test]
-        fn behind_a_partition_key_are_all_others_and_none_of_its_own(p: Vec<u8>, a: Vec<u8>, b: Vec<u8>) {
+        fn the_end_of_a_partition_key_separates_it_from_the_next(p: Vec<u8>, a: Vec<u8>, b: Vec<u8>) {
             let (one, other) = (key(&p, &a).engine_key(PARTITION_BITS), key(&p, &b).engine_key(PARTITION_BITS));
             let end = behind_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // It lies in another place mostly. Where it does not, it is behind.
+            // The next partition key usually hashes to another bucket. Within the same bucket, it must not sort before
+            // `end`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

@@ -10,32 +10,31 @@ use alloc::boxed::Box;
 /// A client's request with its options.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// What to do.
     pub operation: Operation,
-    /// R of a read or W of a write. `None`: as the keyspace has it.
+    /// The quorum: R for a read, W for a write. `None`: the keyspace's setting.
     pub quorum: Option<u8>,
-    /// Durability of a write. `None`: as the keyspace has it.
+    /// The durability of a write. `None`: the keyspace's setting.
     pub durability: Option<Durability>,
-    /// How long the client waits, milliseconds. `None`: the node's default.
+    /// How long the client waits, in milliseconds. `None`: the node's default.
     pub deadline_ms: Option<u64>,
-    /// Lifetime of a put, milliseconds. `None`: as the keyspace has it. Zero: the value does not expire.
+    /// The TTL of a put, in milliseconds. `None`: the keyspace's setting. Zero: the value does not expire.
     pub ttl_ms: Option<u64>,
-    /// When the value of a put expires, Unix milliseconds. It goes before `ttl_ms`. Zero: the value does not expire.
+    /// When the value of a put expires, in Unix milliseconds. It overrides `ttl_ms`. Zero: the value does not expire.
     pub expires_ms: Option<u64>,
-    /// Chosen by the client, so that a write that it sends to the same node again counts once.
+    /// An idempotency key that the client chooses, so that a write that it retries on the same node is applied once.
     pub request_id: Option<u128>,
     /// The client sent this request before, to this node or to another one.
     pub retried: bool,
-    /// For a put or a delete in a causal keyspace: the context of the read that it follows. The write supersedes those
-    /// versions. Items of a batch have their own. `None`: it supersedes none.
+    /// For a put or a delete in a causal keyspace: the context of the preceding read, whose versions the write
+    /// supersedes. `None`: the write supersedes nothing. Items of a batch have their own contexts.
     pub context: Option<Context>,
     /// For writes: use a sloppy quorum, where fallback nodes count towards W. Until they have delivered their hints, a
     /// quorum read may miss the write.
     pub sloppy: bool,
-    /// The least number of distinct zones of the nodes that count. A node without a zone is a zone of its own. `None`:
-    /// any.
+    /// The number of distinct zones that the quorum must span. A node without a zone counts as its own zone. `None`: no
+    /// requirement.
     pub node_confirms: Option<u8>,
-    /// Which connection sent it, on whichever node. Zero: not known.
+    /// Identifies the client connection, even after the request is forwarded. Zero: unknown.
     pub connection: u64,
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
@@ -68,7 +67,7 @@ impl Request {
         self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
     }
 
-    /// The lowest level of a release that honours every part of the request.
+    /// The lowest feature level at which a node honours every part of the request.
     ///
     /// An older release ignores the fields that it does not know. So a node forwards a request only to a node of at
     /// least this level. The pattern names every field, so a new option does not compile without its level.
@@ -90,7 +89,7 @@ impl Request {
             expires_ms: _,
             // The first release finds a retry by its request id, and a request id always selects the same owner.
             retried: _,
-            // It only attributes the failures of a plugin, and does not change the outcome.
+            // The connection only attributes the failures of a plugin, and does not change the outcome.
             connection: _,
         } = self;
         operation.kind().level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })

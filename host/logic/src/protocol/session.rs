@@ -1,7 +1,8 @@
 //! Session guarantees: read-your-writes and monotonic reads through any node, at any read quorum.
 //!
-//! The client carries the whole state as a token. It lists the latest timestamp that the session saw for each of its
-//! last [`KEYS_MAX`] keys. Where a timestamp can't decide, a read asks enough owners to overlap every write quorum.
+//! The client carries the whole state as a token. The token lists the latest timestamp that the session saw for each of
+//! its last [`KEYS_MAX`] keys. If timestamps are not enough, a read queries enough owners to overlap every write
+//! quorum.
 
 use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -9,16 +10,16 @@ use crate::model::time::Hlc;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Keys that a session lists.
+/// Maximum number of keys that a session lists.
 pub const KEYS_MAX: usize = 16;
-/// An entry has a key's hash, one bit that marks a write, and a timestamp.
+/// The encoded size of an entry: a key's hash, one bit that marks a write, and a timestamp.
 const ENTRY_BYTES: usize = 12;
-/// One read in 4 billion takes the timestamp of another key for its own. It may time out, and is never stale.
+/// One read in 4 billion gets another key's timestamp by a hash collision. That read may time out, but is never stale.
 const HASH_BITS: u32 = 36;
-/// Enough until the year 2248.
+/// Enough bits for timestamps until the year 2248.
 const STAMP_BITS: u32 = 59;
 const STAMP_MAX: u64 = (1 << STAMP_BITS) - 1;
-/// [`Session::evicted`] keeps the upper 32 bits of a timestamp: steps of two seconds.
+/// [`Session::evicted`] keeps the upper 32 bits of a timestamp, which gives a resolution of two seconds.
 const EVICTED_SHIFT: u32 = STAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -43,12 +44,12 @@ fn hash(key: &Key) -> u64 {
 }
 
 impl Session {
-    /// Notes an acknowledged write of the session.
+    /// Records an acknowledged write of the session.
     pub fn wrote(&mut self, key: &Key, written: Hlc) {
         self.note(Entry { hash: hash(key), wrote: true, latest: written });
     }
 
-    /// Notes the latest timestamp that a read saw, tombstones included.
+    /// Records the latest timestamp that a read saw, tombstones included.
     pub fn read(&mut self, key: &Key, latest: Hlc) {
         self.note(Entry { hash: hash(key), wrote: false, latest });
     }
@@ -77,8 +78,8 @@ impl Session {
         self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
     }
 
-    /// The read quorum that the session needs instead of `asked`. `None`, in both places, is the keyspace's own. A page
-    /// of keys has no `key`.
+    /// The read quorum that the session needs instead of the requested quorum `asked`. In both, `None` means the
+    /// keyspace's R. `key` is `None` for a page read.
     #[must_use]
     pub fn read_quorum(
         &self,
@@ -95,7 +96,7 @@ impl Session {
         let tables = state.tables(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // The keyspace's own quorum follows changes of N, so it is preferred where it is enough.
+        // The keyspace's R follows changes of N, so prefer it if it is large enough.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 
@@ -105,7 +106,7 @@ impl Session {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
     }
 
-    /// Up to 196 bytes for [`Self::from_bytes`].
+    /// Encodes the session in at most 196 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.evicted.to_le_bytes().to_vec();
@@ -116,7 +117,7 @@ impl Session {
         bytes
     }
 
-    /// Reads what [`Self::to_bytes`] wrote. `None`: the length is wrong.
+    /// Decodes the output of [`Self::to_bytes`]. Returns `None` if the length is invalid.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (evicted, rest) = bytes.split_first_chunk()?;
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn where_timestamps_do_not_decide_a_read_overlaps_every_write_quorum() {
+    fn without_last_write_wins_a_read_overlaps_every_write_quorum() {
         let cart = Key { keyspace: CARTS, ..key("cart") };
         let mut session = Session::default();
         session.wrote(&cart, Hlc(7));
@@ -176,7 +177,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_session_reads_back_and_stays_small(steps: Vec<(u8, u64, bool)>) {
+        fn a_session_round_trips_and_stays_small(steps: Vec<(u8, u64, bool)>) {
             let mut session = Session::default();
             for (name, latest, wrote) in steps {
                 session.note(Entry { hash: hash(&key(&name.to_string())), wrote, latest: Hlc(latest >> (name % 16)) });
@@ -186,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_read_exactly(bytes: Vec<u8>) {
+        fn arbitrary_bytes_are_rejected_or_round_trip(bytes: Vec<u8>) {
             prop_assert!(Session::from_bytes(&bytes).is_none_or(|session| session.to_bytes() == bytes));
         }
     }

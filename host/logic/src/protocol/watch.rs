@@ -1,6 +1,6 @@
 //! Watches: a client follows the changes of one partition by long polls. docs/design/queries.md explains the protocol.
 //!
-//! An owner keeps no queue for a watcher. Each poll brings a [`Cursor`], and its answer has the next one.
+//! An owner keeps no queue for a watcher. Each poll carries a [`Cursor`], and its answer returns the next cursor.
 
 use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::protocol::page::{Listed, Show, Span};
@@ -12,23 +12,24 @@ use serde::{Deserialize, Serialize};
 pub struct Poll {
     /// The watched keys.
     pub span: Span,
-    /// Values, or keys alone.
+    /// Whether to return values or only keys.
     pub show: Show,
-    /// What the watcher has received.
+    /// The position up to which the watcher has received changes.
     pub cursor: Cursor,
-    /// True: wait until there are changes, and return none. False: return changes at once. So a watcher can wait on
-    /// many partitions, and holds pages of only a few.
+    /// True: wait until there are changes, but do not return them. False: return the changes at once. This lets a
+    /// watcher wait on many partitions while it buffers pages of only a few.
     pub waits: bool,
 }
 
-/// How far a watcher has followed one partition. Tokens of clients contain it, so its encoding must stay readable.
+/// How far a watcher has followed one partition. Clients' resume tokens contain it, so its encoding must stay
+/// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// What another owner must send if `source` is lost.
+    /// The changes that another owner must replay if `source` is lost.
     pub since: Since,
-    /// The change log that the watcher follows. `None`: it has not polled yet.
+    /// The change log that the watcher follows. `None`: the watcher has not polled yet.
     pub source: Option<Source>,
-    /// A read of several pages that has not ended.
+    /// A multi-page read of changes that is still in progress.
     pub pass: Option<Pass>,
 }
 
@@ -39,7 +40,7 @@ impl Cursor {
         Self { since: if existing { Since::Ever } else { Since::Now }, source: None, pass: None }
     }
 
-    /// Whether the watcher follows an owner, and has all existing keys that it asked for.
+    /// Whether the watcher follows an owner, and has all existing keys that it requested.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         matches!(self.since, Since::Sealed(_))
@@ -49,11 +50,11 @@ impl Cursor {
 /// Which changes a watcher may lack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
-    /// Those after its first poll.
+    /// The changes after the watcher's first poll.
     Now,
-    /// All: it needs every key.
+    /// All changes: the watcher needs every existing key.
     Ever,
-    /// Those of later epochs. All owners have the writes up to this sealed epoch, and accept no further ones.
+    /// The changes after this epoch, a GC watermark. All owners have the writes up to it, and accept no further ones.
     Sealed(Epoch),
 }
 
@@ -62,7 +63,7 @@ pub enum Since {
 pub struct Source {
     /// The followed owner.
     pub node: NodeId,
-    /// Its process: a restart loses the change log.
+    /// The owner's incarnation. A restart loses the change log.
     pub incarnation: Incarnation,
     /// The first entry that the watcher has not received.
     pub position: u64,
@@ -71,11 +72,12 @@ pub struct Source {
 /// A read of changed keys in the order of their engine keys, page by page.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pass {
-    /// The least engine key of the next page.
+    /// The engine key at which the next page starts.
     pub from: Vec<u8>,
-    /// It reads the keys of the change log below this position. `None`: it is a replay, which searches the store.
+    /// The pass reads the keys of the change log before this position. `None`: the pass is a replay, which scans the
+    /// store.
     pub upto: Option<u64>,
-    /// [`Cursor::since`] after the last page.
+    /// The value of [`Cursor::since`] after the last page.
     pub then: Since,
 }
 
@@ -86,7 +88,7 @@ pub struct Polled {
     pub changes: Vec<Listed>,
     /// The cursor for the next poll.
     pub cursor: Cursor,
-    /// The watcher must forget the keys of this partition: all that exist follow, beginning with `changes`.
+    /// The watcher must discard its keys of this partition. All existing keys follow, beginning with `changes`.
     pub reset: bool,
     /// There may be more changes, so the next poll should not wait.
     pub more: bool,

@@ -7,66 +7,63 @@ use crate::model::time::Hlc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// See [`super::Job::Seal`].
+/// A disk job of tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealJob {
     pub job: JobId,
-    /// What to do.
     pub work: SealWork,
 }
 
-/// What is done for seals.
+/// The kinds of disk work in tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SealWork {
-    /// Say up to where each partition was purged: asked once, before anything else.
+    /// Load the watermark up to which each partition has been purged. The node requests this once, before other GC
+    /// work.
     Marks,
-    /// Say whether any hint of this epoch is kept, or of one before. If not, make that survive a power cut.
+    /// Check for stored hints of `epoch` or earlier. If there are none, fsync, so that a power cut can't bring any
+    /// back.
     Drain {
-        /// The epoch.
         epoch: Epoch,
     },
-    /// Make everything that was written so far survive a power cut.
+    /// Make all earlier writes durable (fsync).
     Flush,
     /// Remove tombstones.
     Purge(Purge),
 }
 
-/// A part of a purge.
+/// One bounded step of purging the tombstones of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
-    /// Of which partition.
     pub partition: PartitionId,
-    /// What its seal covers.
+    /// The partition's GC watermark. Only tombstones that it covers are removed.
     pub seal: Mark,
-    /// Keyspaces in which the last write wins: of others nothing is removed.
+    /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
-    /// All records are looked at, for want of a mark.
+    /// Scan all records instead of the tombstone index, because the partition has no stored watermark.
     pub whole: bool,
-    /// Only keys after this one; empty: from the start.
+    /// Resume after this key. Empty: from the start.
     pub after: Bytes,
 }
 
-/// What came of it.
+/// The result of a [`GcJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SealOutcome {
-    /// See [`SealWork::Marks`]: where there is none, the partition was never purged.
+    /// The watermark up to which each partition has been purged. A partition that is not listed was never purged.
     Marks(Vec<(PartitionId, Mark)>),
-    /// No such hint is kept.
+    /// No hint of the requested epoch or earlier is stored.
     Drained {
-        /// The least stamp of all that are.
+        /// The earliest timestamp of the remaining hints.
         least: Option<Hlc>,
     },
-    /// One is, for this owner.
+    /// A hint of the requested epoch or earlier is still stored for this owner.
     Keeps(NodeId),
-    /// See [`SealWork::Flush`].
     Flushed,
-    /// See [`SealWork::Purge`].
     Purged {
-        /// Records that were removed.
+        /// The number of records removed.
         removed: u64,
-        /// Where to go on; `None`: nothing is left, and the mark says so.
+        /// The key after which the next step resumes. `None`: the purge is complete, and its watermark is stored.
         next: Option<Bytes>,
     },
-    /// The store could not; nothing was done.
+    /// The store returned an error. Nothing was changed.
     Failed,
 }

@@ -10,109 +10,102 @@ use crate::protocol::message::Refused;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// The name of a hint. Hints of one owner, and of one place there, are one range of names, in the order of the writes.
+/// The key of a stored hint. Hints sort by owner, then by partition, and then in the order of their writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HintId {
-    /// Who shall have it.
+    /// The owner to which the hint must be delivered.
     pub owner: NodeId,
-    /// Where its key falls.
+    /// The partition of the hint's key.
     pub partition: PartitionId,
-    /// The version's own epoch.
+    /// The epoch of the version.
     pub epoch: Epoch,
-    /// The version's clock.
+    /// The timestamp of the version.
     pub written: Hlc,
-    /// The version's dot: tells equal clocks apart.
+    /// The dot of the version, which distinguishes writes with equal timestamps.
     pub dot: Dot,
 }
 
-/// A write kept for an owner that did not take it.
+/// A write that this node stores for an owner that did not acknowledge it (hinted handoff).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hint {
-    /// Its name.
     pub id: HintId,
-    /// Which record.
     pub key: Key,
-    /// What to merge.
     pub version: Version,
-    /// Dots that the version supersedes.
+    /// The dots that the version supersedes.
     pub past: Context,
-    /// It counts towards the quorum of a write: it is there until the owner holds the version.
+    /// Whether the hint counted towards a sloppy quorum. Such a hint must be kept until the owner has stored the
+    /// version.
     pub counted: bool,
 }
 
-/// See [`super::Job::Hint`].
+/// A disk job on the stored hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HintJob {
     pub job: JobId,
-    /// What to do.
     pub work: HintWork,
 }
 
-/// What is done with hints.
+/// The kinds of disk work on hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HintWork {
-    /// Say how many there are: asked once, before anything else.
+    /// Count the stored hints of each owner. The node requests this once, before other work on hints.
     Count,
-    /// Keep one, as durable as that.
+    /// Store a hint with this durability.
     Keep(Hint, Durability),
-    /// Read the next ones of an owner.
+    /// Read the next hints for an owner.
     Load {
-        /// Whose.
         owner: NodeId,
-        /// The last one that was read; `None`: from the start.
+        /// The last hint that was read. `None`: from the start.
         after: Option<HintId>,
-        /// Most hints.
         count_max: usize,
-        /// Most bytes, but one hint at least.
+        /// The size limit of the result. The first hint is returned even if it is larger.
         bytes_max: usize,
     },
-    /// Remove these.
+    /// Remove these hints.
     Drop(Vec<HintId>),
-    /// Remove some of an owner.
+    /// Remove a bounded number of the hints for an owner.
     Forget {
-        /// Whose.
         owner: NodeId,
     },
 }
 
-/// What came of it.
+/// The result of a [`HintJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HintOutcome {
-    /// What is there per owner.
+    /// The totals of the stored hints for each owner.
     Counted(BTreeMap<NodeId, HintCount>),
-    /// Kept, or removed.
+    /// The hint was stored, or the hints were removed.
     Done,
-    /// The next ones; none of either: there are no more.
+    /// The next hints for an owner. If both lists are empty, no hints are left.
     Loaded {
-        /// In order.
+        /// Sorted by id.
         hints: Vec<Hint>,
-        /// Those between them that can't be read.
+        /// The hints in the scanned range that can't be decoded.
         damaged: Vec<HintId>,
     },
-    /// Some were removed.
+    /// Some of an owner's hints were removed.
     Forgotten {
-        /// True when there may be more.
+        /// Whether hints for the owner may be left.
         more: bool,
     },
-    /// The store could not: nothing was done.
+    /// The store returned an error. Nothing was changed.
     Refused(Refused),
 }
 
-/// What is owed to one owner.
+/// The totals of the pending hints for one owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HintCount {
-    /// Hints.
     pub count: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the hints' keys and values.
     pub bytes: u64,
-    /// No hint is older than this clock. It moves on when all that was owed is paid.
+    /// A lower bound of the hints' timestamps. It advances only after all pending hints have been delivered.
     pub oldest: Hlc,
-    /// Hints among them that counted towards the quorum of a write.
+    /// The number of hints that counted towards a sloppy quorum.
     pub counted: u64,
 }
 
 impl HintCount {
-    /// How old the oldest is at most, by the clock of this node, milliseconds.
+    /// An upper bound of the age of the oldest hint at `wall_ms`, in milliseconds.
     #[must_use]
     pub fn age_ms(&self, wall_ms: u64) -> u64 {
         if self.oldest == Hlc::ZERO { 0 } else { wall_ms.saturating_sub(self.oldest.ms()) }

@@ -1,4 +1,4 @@
-//! Disk jobs: all work that the logic starts on this node's store or plugins, and does not wait for.
+//! Disk jobs: the asynchronous work that the logic starts on this node's store or plugins.
 //!
 //! The logic emits a [`Job`], the server queues it by [`Job::queue`] and calls [`Job::run`], and the logic gets a
 //! [`Done`]. So a new kind of job needs no change in the server.
@@ -35,7 +35,7 @@ pub enum Job {
     Read(ReadJob),
     /// Reads a page of records.
     List(ListJob),
-    /// Calls the plugin of a keyspace for a reader.
+    /// Calls the plugin of a keyspace for a client's read.
     Ask(AskJob),
     /// Stores, loads or removes hints.
     Hint(HintJob),
@@ -52,15 +52,15 @@ pub enum Job {
 /// The queue in which a job must wait. Only one thread changes the store, so two merges of a key never overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
-    /// The writer's next group commit. Hint jobs keep their order.
+    /// The writer thread's next group commit. Hint jobs keep their order.
     Commit,
-    /// The writer, between two commits, after all writes and hint jobs that were queued earlier.
+    /// The writer thread, between two commits, after all writes and hint jobs that were queued earlier.
     Maintenance,
-    /// A reader. A client waits for the result.
+    /// A reader thread. A client waits for the result.
     Read,
-    /// The low-priority reader, so that the job never delays a client's read.
+    /// The low-priority reader thread, so that the job never delays a client's read.
     Background,
-    /// The thread that runs plugins for readers.
+    /// The thread that runs plugins for clients' reads.
     Plugin,
 }
 
@@ -119,7 +119,8 @@ impl Job {
                 ScrubWork::Check { .. } | ScrubWork::Mend { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
             },
             Self::Move(job) => match job.work {
-                // After a large drop, an engine needs long to find the next record. Writes must not wait for that.
+                // After a large delete, an engine may take long to find the next record. Writes must not wait for the
+                // scan.
                 MoveWork::Survey | MoveWork::Room => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
@@ -145,7 +146,7 @@ impl Job {
     fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
         match self {
             Self::Write(job) => {
-                // A write that failed in the store may be visible all the same.
+                // A write that failed in the store may still be visible.
                 let is_held = matches!(outcome, Outcome::Written(written) if written.is_held());
                 (is_held || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
             }
@@ -205,7 +206,7 @@ mod tests {
     use crate::testing::{job, key, version};
 
     #[test]
-    fn a_job_names_its_key_unless_the_record_is_certainly_unchanged() {
+    fn a_job_reports_its_key_as_changed_unless_it_is_certainly_unchanged() {
         let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))));
         let changed = |outcome| write().done(Outcome::Written(outcome)).changed;
         assert_eq!(changed(WriteOutcome::Held), [key("k")]);

@@ -6,73 +6,72 @@ use crate::port::FreeSpace;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// See [`super::Job::Move`].
+/// A disk job for a moving partition or a dropped keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MoveJob {
     pub job: JobId,
-    /// What to do.
     pub work: MoveWork,
 }
 
-/// What is done for partitions that move.
+/// The kinds of disk work for moving partitions and dropped keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveWork {
-    /// Make everything that was written so far survive a power cut.
+    /// Make all earlier writes durable (fsync).
     Flush,
-    /// Say of which partitions there are records here.
+    /// List the partitions of which this node stores records.
     Survey,
-    /// Say how much room the disk has.
+    /// Report how much free space the disk has.
     Room,
-    /// Remove what is here of a partition, a part at a time.
+    /// Remove this node's records of a partition, in bounded steps.
     Drop {
-        /// Which partition.
         partition: PartitionId,
-        /// Only some keyspaces; `None`: all of it.
+        /// Restricts the removal to some keyspaces. `None`: all keyspaces.
         only: Option<Narrow>,
-        /// Only engine keys after this one; empty: from the start.
+        /// Resume after this engine key. Empty: from the start.
         after: Bytes,
     },
-    /// Remove what is here of dropped keyspaces, a part at a time.
+    /// Remove this node's records of dropped keyspaces, in bounded steps.
     Sweep {
-        /// The next id that a keyspace gets: all below it that this node does not know were dropped.
+        /// The next keyspace id to be assigned. Every lower id that this node does not know belongs to a dropped
+        /// keyspace.
         next: KeyspaceId,
-        /// Where the part before ended; empty: there was none.
+        /// The position at which the previous step ended. Empty for the first step.
         from: Bytes,
     },
 }
 
-/// Keyspaces with fewer copies than others: a node may own what is here of those, and not of these.
+/// Selects the keyspaces to remove from a partition. A node can lose a partition for keyspaces with a small N, and
+/// still own it for keyspaces with a larger N.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Narrow {
-    /// They have fewer than so many. One that gets more meanwhile stays.
+    /// Remove only keyspaces whose N is less than this. A keyspace whose N has grown in the meantime stays.
     pub below: u8,
-    /// Those whose owners hold what is here. Another one that gets fewer copies meanwhile may be here alone.
+    /// Remove only these keyspaces, whose owners are known to have the records. If another keyspace's N has shrunk in
+    /// the meantime, this node may have its only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
-/// What came of it.
+/// The result of a [`MoveJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
-    /// See [`MoveWork::Flush`].
     Flushed,
-    /// Each partition with the copies of a keyspace that it has records of.
+    /// One `(partition, N)` pair for each replication factor N of which this node stores records in that partition.
     Surveyed(Vec<(PartitionId, u8)>),
-    /// See [`MoveWork::Room`].
     Room(FreeSpace),
-    /// See [`MoveWork::Drop`].
+    /// One step of [`MoveWork::Drop`] has ended.
     Dropped {
-        /// Records that were removed.
+        /// The number of records removed.
         records: u64,
-        /// Where to go on; `None`: nothing is left.
+        /// The key at which the next step resumes. `None`: nothing is left.
         next: Option<Bytes>,
     },
-    /// See [`MoveWork::Sweep`].
+    /// One step of [`MoveWork::Sweep`] has ended.
     Swept {
-        /// Records that were removed.
+        /// The number of records removed.
         records: u64,
-        /// Where to go on; `None`: nothing is left.
+        /// The key at which the next step resumes. `None`: nothing is left.
         next: Option<Bytes>,
     },
-    /// The store could not; nothing was done.
+    /// The store returned an error. Nothing was changed.
     Failed,
 }

@@ -1,4 +1,4 @@
-//! Jobs that call a plugin for a reader. They run on a thread of their own, because a plugin may be slow.
+//! Jobs that call a plugin for a client's read. They run on a dedicated thread, because a plugin may be slow.
 
 use super::JobId;
 use crate::model::id::Key;
@@ -8,38 +8,36 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A call of a plugin that may take its time.
+/// A call of a data type or a resolver for a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AskJob {
     pub job: JobId,
-    /// The key that the call is about.
+    /// The key that the client reads.
     pub key: Key,
-    /// The plugin.
     pub code: ResolverHash,
-    /// The input of the call.
     pub question: Question,
-    /// The deadline: after it no request waits for the answer, and the call can be left out.
+    /// The request's deadline. After it, the call can be skipped, because no client waits for the result.
     pub until: MonoUs,
 }
 
-/// The input of an [`AskJob`].
+/// The input of a [`PluginJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Question {
-    /// A client's question to a data type about the merge of these states, at least one.
+    /// A client's query on the join of a data type's states.
     View {
-        /// The states that R owners have.
+        /// The states that R owners returned, at least one.
         states: Vec<Bytes>,
-        /// The client's question.
+        /// The client's query.
         text: Bytes,
     },
-    /// A resolver merges these siblings, at least two, for a reader.
+    /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
-    /// Several questions about the keys of one page.
+    /// Several inputs, for the keys of one page.
     Many(Vec<Question>),
 }
 
 impl Question {
-    /// Bytes of the values that it holds.
+    /// The total size of the states or values in the input.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = match self {
@@ -68,25 +66,25 @@ impl Question {
     }
 }
 
-/// The output of an [`AskJob`].
+/// The output of a [`PluginJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
-    /// The answer to [`Question::View`].
+    /// The result of [`PluginInput::View`].
     View(Result<Bytes, TypeError>),
-    /// The answer to [`Question::Merge`].
+    /// The result of [`PluginInput::Merge`].
     Merge(Result<Merged, ResolveError>),
-    /// The answers to [`Question::Many`], in order.
+    /// The results of [`PluginInput::Many`], in order.
     Many(Vec<Told>),
 }
 
 impl AskJob {
-    /// Asks.
+    /// Calls the plugin.
     #[must_use]
     pub fn ask(&self, types: &dyn DataTypes, resolve: &dyn Resolve) -> Told {
         self.question.ask(self.code, types, resolve)
     }
 
-    /// The answer when the plugin did not run before the deadline.
+    /// The error output for a job that did not start before its deadline.
     #[must_use]
     pub fn too_late(&self) -> Told {
         self.question.too_late()

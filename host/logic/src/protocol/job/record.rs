@@ -12,74 +12,70 @@ use crate::protocol::page::PageAsk;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A write to this node's own store: see [`super::Job::Write`].
+/// Merges a version into a record in this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteJob {
     pub job: JobId,
-    /// The key of the record.
     pub key: Key,
     /// The version to merge into the record.
     pub version: Version,
-    /// Dots that the version supersedes.
+    /// The dots that the version supersedes.
     pub past: Context,
-    /// The version has no counter yet. [`crate::index::dots`] assigns one, with this wall clock in milliseconds.
+    /// Set if the version has no dot yet: the wall clock in milliseconds, with which [`crate::index::dots`] allocates
+    /// the dot.
     pub mint: Option<u64>,
-    /// A client's write: refuse it if the record has a later timestamp.
+    /// Set for a client's write, as opposed to a repair. The job rejects it if the record has a later timestamp.
     pub fresh: bool,
     /// The durability that must be reached before the job is done.
     pub durability: Durability,
-    /// How versions of this keyspace supersede one another.
+    /// The conflict resolution policy of the keyspace.
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// Dots that must already be stored. Applying `past` without them would delete versions whose successors are
-    /// missing. Empty if `past` is the version's own.
+    /// Dots that must already be stored. Applying `superseded` without them would delete versions whose successors are
+    /// missing. Empty if `superseded` belongs to this version alone.
     pub beside: Vec<Dot>,
-    /// The version has no value yet: this operation makes it from the stored versions.
+    /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
-    /// The operation on a data type that made, or makes, the version.
+    /// The receipt of the data type operation that produces or produced the version.
     pub receipt: Option<ReceiptId>,
 }
 
-/// An operation on a data type. The writer of this node's records applies it, so that it starts from a state with all
+/// An operation on a data type. This node's writer thread applies it, so that it starts from a state that includes all
 /// earlier operations of this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
-    /// Versions that a quorum of the owners has. The job's `past` is the causal context of that read.
+    /// The versions that a quorum read returned. The job's `superseded` is the causal context of that read.
     pub seen: Vec<Version>,
-    /// What to do.
     pub deed: Deed,
-    /// See [`crate::protocol::request::Request::connection`].
+    /// The client connection that sent the operation, to which plugin failures are attributed.
     pub connection: u64,
 }
 
 /// What an [`Apply`] does to the state of a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Deed {
-    /// Change the state by this operation.
+    /// Apply this operation to the state.
     Operate(Bytes),
-    /// The operation was applied before, under this dot, and it is not known which owners have it: write the state that
-    /// contains it again.
+    /// An earlier attempt applied the operation under this dot, but may not have reached a quorum. Write the state that
+    /// contains the operation again.
     Again(Dot),
-    /// Change nothing. The replica says whether it has a receipt of the operation.
+    /// Change nothing, and report whether this replica has a receipt for the operation.
     Recall,
 }
 
-/// See [`super::Job::Read`].
+/// Reads a record or its digest from this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadJob {
     pub job: JobId,
-    /// Which record.
     pub key: Key,
-    /// How much of it.
     pub want: Want,
 }
 
-/// See [`super::Job::List`].
+/// Reads a page of records from this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListJob {
     pub job: JobId,
-    /// Which records.
     pub ask: PageAsk,
 }
 

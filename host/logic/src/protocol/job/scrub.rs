@@ -6,88 +6,79 @@ use crate::model::record::Record;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// See [`super::Job::Scrub`].
+/// A disk job of the scrub.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScrubJob {
     pub job: JobId,
-    /// What to do.
     pub work: ScrubWork,
 }
 
-/// What is done with records that nobody asked for.
+/// The kinds of disk work in a scrub.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScrubWork {
-    /// Compare records with the sums kept, from this bucket of a partition on, as many as are looked at in one go.
-    /// Records may change meanwhile.
+    /// Compare a bounded number of a partition's records with the stored digests. Writes continue during the scan, so a
+    /// mismatch only makes a bucket suspect.
     Look {
-        /// Which partition.
         partition: PartitionId,
-        /// The first bucket.
+        /// The bucket at which the scan starts.
         bucket: u16,
     },
-    /// Compare one bucket for certain, and set its sums right.
+    /// Verify one bucket while no write runs, and correct its digests.
     Check {
-        /// Which partition.
         partition: PartitionId,
-        /// Which bucket.
         bucket: u16,
     },
-    /// Put what the other owners hold in the place of a damaged record.
+    /// Replace a damaged record with the other owners' copy.
     Mend {
-        /// Which record.
         key: Key,
-        /// What they hold; empty: nothing.
+        /// The merged record of the other owners. Empty if they do not have the key.
         record: Record,
     },
-    /// These were mended, and compared since: a process that starts need not doubt them.
+    /// Mark restored records as verified by anti-entropy, so that the node still trusts them after a restart.
     Trust {
-        /// Which records.
         keys: Vec<Key>,
     },
 }
 
-/// What came of it.
+/// The result of a [`ScrubJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScrubOutcome {
-    /// See [`ScrubWork::Look`].
     Looked(Looked),
-    /// See [`ScrubWork::Check`].
     Checked(Checked),
-    /// The record is what the other owners hold, and is served once it was compared with them.
+    /// The record was replaced with the other owners' copy. The node serves it after anti-entropy has verified it.
     Mended,
-    /// See [`ScrubWork::Trust`].
     Trusted,
-    /// The engine can't read this bucket: its file is damaged.
+    /// The engine can't read a bucket, because one of its files is corrupt.
     Unreadable {
-        /// Which one.
         bucket: u16,
     },
-    /// The store could not now; nothing was done.
+    /// The store returned an error. Nothing was changed.
     Failed,
 }
 
-/// What a look at some buckets saw.
+/// The result of [`ScrubWork::Scan`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Looked {
-    /// Records looked at.
+    /// The number of records scanned.
     pub records: u64,
-    /// Their bytes.
+    /// The total size of the scanned records.
     pub bytes: u64,
-    /// Where the next look goes on; `None`: this was the end of the partition.
+    /// The bucket at which the next scan starts. `None`: the scan reached the end of the partition.
     pub next: Option<u16>,
-    /// Buckets that seemed wrong; a write that came meanwhile may be all that it is.
+    /// The buckets whose digests did not match. A concurrent write can also cause a mismatch.
     pub suspects: Vec<u16>,
 }
 
-/// What a check of one bucket found.
+/// The result of [`ScrubWork::Check`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checked {
-    /// Records looked at.
+    /// The number of records checked.
     pub records: u64,
-    /// Their bytes.
+    /// The total size of the checked records.
     pub bytes: u64,
-    /// Engine keys of records that are damaged. They stay where they are, and are not served.
+    /// The engine keys of the damaged records. These records stay on disk, but are not served.
     pub damaged: Vec<Bytes>,
-    /// Sums were not those of the records: the disk lost or changed something, whether or not it is known what.
+    /// Whether the digests did not match the records. If so, the disk has lost or changed data, even if `damaged` is
+    /// empty.
     pub differed: bool,
 }
