@@ -1,9 +1,9 @@
-//! One batch as its coordinator sees it: independent writes whose replies are gathered.
+//! The coordinator's state for one batch, which collects the replies of independent writes.
 
 use crate::protocol::answer::{Answer, Reply};
 use alloc::vec::Vec;
 
-/// A batch under way.
+/// The replies that a batch in progress has collected.
 #[derive(Clone, Debug)]
 pub struct BatchOp {
     replies: Vec<Option<Reply>>,
@@ -17,7 +17,7 @@ impl BatchOp {
         Self { replies: alloc::vec![None; items], open: items }
     }
 
-    /// Takes in the reply of one item. With the last one comes the reply of the whole.
+    /// Records the reply of one item. Returns the reply of the whole batch once all items have replied.
     pub fn replied(&mut self, item: u32, reply: Reply) -> Option<Reply> {
         let slot = self.replies.get_mut(item as usize)?;
         if slot.is_none() {
@@ -39,7 +39,7 @@ mod tests {
     use crate::protocol::error::OpError;
 
     #[test]
-    fn replies_stand_in_the_order_of_the_items() {
+    fn replies_are_in_the_order_of_the_items() {
         let mut batch = BatchOp::new(3);
         let good = |n| Ok(Answer::Written { written: Hlc(n), acks: 2, hints: 0, context: None });
         assert_eq!(batch.replied(2, good(2)), None);

@@ -1,8 +1,11 @@
-//! One read as its coordinator sees it: a record from one owner, digests from R - 1 others, and whatever it takes to
-//! make R of them agree. More owners are asked when one refuses, its link breaks, or the answers are late (a hedge).
+//! The coordinator's state machine for one quorum read, with digest reads, hedging and read repair.
 //!
-//! After the reply the differences that it met are mended: owners that hold something else than the merged record get
-//! what they lack (DDIA chapter 5, read repair).
+//! The coordinator requests the record from one owner, and digests from R - 1 others. If a digest differs, it requests
+//! that owner's record too. It queries more owners when an owner refuses, a connection breaks, or answers are slow
+//! (hedging).
+//!
+//! After the reply, owners whose record differs from the merged record get the versions that they lack (read repair,
+//! DDIA chapter 5).
 
 use crate::coordinator::put::reasons;
 use crate::coordinator::quorum::{Spread, Tally, Verdict};
@@ -22,7 +25,7 @@ use alloc::vec::Vec;
 /// The digest of the empty record.
 const ABSENT: u64 = 0;
 
-/// What one owner said so far.
+/// An owner's response to the read so far.
 #[derive(Clone, Debug)]
 enum Heard {
     Nothing,
@@ -35,17 +38,17 @@ enum Heard {
 struct Owner {
     node: NodeId,
     heard: Heard,
-    /// The last question; `None`: not asked.
+    /// The latest request to this owner. `None`: the owner was not queried.
     asked: Option<Want>,
-    /// Its link broke while the answer was under way.
+    /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
-    /// The merged record that it was sent what it lacks of, by digest.
+    /// The digest of the merged record for which this owner was last sent a read repair.
     mended: Option<u64>,
 }
 
 impl Owner {
-    /// The digest of what this owner holds, as far as it told. Nothing while a record that it shall still show is on
-    /// its way: that will tell more.
+    /// The digest of the owner's record, if the owner has reported it. Returns `None` while the full record is
+    /// expected, because the record allows a more precise repair.
     fn told(&self) -> Option<u64> {
         match self.heard {
             Heard::Record(digest, _) => Some(digest),
@@ -54,12 +57,12 @@ impl Owner {
         }
     }
 
-    /// Versions of a merged record that this owner lacks, and the causal context to send with them. An owner that lacks
-    /// none has more than the merge left: it gets all versions, so that its resolver runs again.
+    /// The versions of `merged` that this owner lacks, and the superseded dots to send with them. An owner that lacks
+    /// none has versions that the merge dropped. It gets all versions, so that its resolver runs again.
     ///
-    /// Each version travels in its own message, and messages get lost. If each carried the whole context, the owner
-    /// would delete the predecessors of a version that never arrives. So the context goes with the last missing
-    /// version, which a later read finds.
+    /// Each version is sent in its own message, and messages can be lost. If each message carried the superseded dots,
+    /// the owner could delete the predecessors of a version that never arrives. So the dots are sent only when at most
+    /// one version is missing, possibly by a later read.
     fn lacks(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
         let is_missing = |v: &&Version| !matches!(&self.heard, Heard::Record(_, record) if record.holds(v));
@@ -68,7 +71,7 @@ impl Owner {
         (if missing.is_empty() { all.to_vec() } else { missing }, past)
     }
 
-    /// The digest of the record that we hold of this owner.
+    /// The digest of the full record that this owner returned, if any.
     fn held(&self) -> Option<u64> {
         match self.heard {
             Heard::Record(digest, _) => Some(digest),
@@ -76,6 +79,7 @@ impl Owner {
         }
     }
 
+    /// Whether the coordinator still waits for this owner's answer to a request for `want`.
     fn owes(&self, want: Want) -> bool {
         let open = match self.heard {
             Heard::Nothing => true,
@@ -86,10 +90,9 @@ impl Owner {
     }
 }
 
-/// A read under way.
+/// The coordinator's state of one read in progress.
 #[derive(Clone, Debug)]
 pub struct ReadOp {
-    /// Which record.
     pub key: Key,
     policy: Policy,
     needed: u8,
@@ -102,33 +105,32 @@ pub struct ReadOp {
     floor: Hlc,
 }
 
-/// What one owner lacks, found by a read.
+/// A read repair: the versions that one owner lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Repair {
-    /// Who.
     pub owner: NodeId,
-    /// True when it holds nothing of the key.
+    /// Whether the owner has no record of the key.
     pub absent: bool,
-    /// To be merged into its record as they are: nothing of them is new.
+    /// The versions that the owner must merge unchanged. They are existing writes, so they keep their timestamps.
     pub versions: Vec<Version>,
-    /// Dots that those supersede.
+    /// The dots that `versions` supersede.
     pub past: Context,
 }
 
-/// What an answer leads to.
+/// What the coordinator must do after an owner has answered a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// Ask these owners.
+    /// Send these read requests.
     Ask(Vec<(NodeId, Want)>),
-    /// It is over.
+    /// Send this reply to the client.
     Done(Reply),
 }
 
 impl ReadOp {
-    /// A read of `key` that needs `needed` of `owners`, the ones that will answer soonest first: the first is asked for
-    /// its record, the next for their digests, and no more than are needed.
+    /// Creates a read of `key` with the quorum `needed`. `owners` must be sorted by expected latency. The first owner
+    /// is asked for its record, and the next `needed - 1` for their digests.
     #[must_use]
     pub fn new(key: Key, owners: impl IntoIterator<Item = NodeId>, needed: u8, policy: Policy) -> Self {
         let want = |i| match i {
@@ -154,12 +156,12 @@ impl ReadOp {
         }
     }
 
-    /// The same, answered by owners that lie so far apart.
+    /// Requires answers from distinct zones, and queries more owners if necessary.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         let mut op = Self { spread, ..self };
         if spread.zones_min > 1 {
-            // Those in zones of their own first; they are asked for their digests when the first owner has answered.
+            // Request digests from more owners until enough zones are covered, preferring owners in new zones.
             while let Some(i) = op.lacking() {
                 op.owners[i].asked = Some(Want::Digest);
             }
@@ -167,31 +169,32 @@ impl ReadOp {
         op
     }
 
-    /// The same, begun at that moment, in that epoch.
+    /// Sets the start time and the epoch of the read.
     #[must_use]
     pub fn began(self, began: (MonoUs, Epoch)) -> Self {
         Self { began, ..self }
     }
 
-    /// The same for somebody who wants to hear of deletes as well, among the versions of a good answer, if `tells`.
+    /// Sets whether the answer includes tombstones.
     #[must_use]
     pub fn telling_deletes(self, tells: bool) -> Self {
         Self { tells_deletes: tells, ..self }
     }
 
-    /// Whether deletes are among the versions of a good answer.
+    /// Whether the answer includes tombstones.
     #[must_use]
     pub fn tells_deletes(&self) -> bool {
         self.tells_deletes
     }
 
-    /// The same for a client that has said how many owners must answer, if it has.
+    /// Records the client's override of the read quorum R, if any.
     #[must_use]
     pub fn asked(self, quorum: Option<u8>) -> Self {
         Self { quorum, ..self }
     }
 
-    /// Makes the read wait for a version with at least this timestamp: see [`crate::protocol::session`].
+    /// Makes the read wait for a version with at least this timestamp, for the guarantees of
+    /// [`crate::protocol::session`].
     #[must_use]
     pub fn at_least(self, floor: Hlc) -> Self {
         Self { floor, ..self }
@@ -203,7 +206,7 @@ impl ReadOp {
         self.floor
     }
 
-    /// True when a quorum has answered, and only with versions below [`Self::floor`].
+    /// Whether a quorum has answered, but only with versions older than [`Self::timestamp_min`].
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.latest() < self.floor && self.tally().verdict() == Verdict::Won
@@ -213,25 +216,25 @@ impl ReadOp {
         self.records().filter_map(Record::latest).max().unwrap_or(Hlc::ZERO)
     }
 
-    /// Owners that must answer, if the client has said it, and the distinct zones that they must lie in.
+    /// The client's override of R, if any, and the required number of distinct zones.
     #[must_use]
     pub fn wants(&self) -> (Option<u8>, u8) {
         (self.quorum, self.spread.zones_min)
     }
 
-    /// Whether these are the owners that it asks, in any order.
+    /// Whether the read has exactly these owners, in any order.
     #[must_use]
     pub fn is_for(&self, owners: &[NodeId]) -> bool {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
     }
 
-    /// When it began, and in which epoch: owners and quorum are those of then.
+    /// The start time and the epoch of the read. Its owners and quorum are those of that epoch.
     #[must_use]
     pub fn begun(&self) -> (MonoUs, Epoch) {
         self.began
     }
 
-    /// The owner to ask next, if those who were asked and may answer are too few, or too close together.
+    /// The next owner to query, if the queried owners that can still answer are too few or span too few zones.
     fn lacking(&self) -> Option<usize> {
         let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.heard, Heard::Refused);
         let seats = self.owners.iter().enumerate().fold(0, |seats, (i, o)| seats | u16::from(in_play(o)) << i);
@@ -242,22 +245,23 @@ impl ReadOp {
         self.spread.next_to_ask(seats, fresh)
     }
 
-    /// Who owes an answer, and to which question.
+    /// The requests that have not been answered, with their owners.
     pub fn unanswered(&self) -> impl Iterator<Item = (NodeId, Want)> + '_ {
         self.owners.iter().filter_map(|o| o.asked.filter(|want| o.owes(*want)).map(|want| (o.node, want)))
     }
 
-    /// Takes in one owner's answer.
+    /// Handles an owner's answer, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> Next {
         if self.hear(node, outcome) { self.next(resolve, wall_ms) } else { Next::Wait }
     }
 
-    /// Takes in an answer that nobody waits for any more; [`Self::repairs`] says what it leads to.
+    /// Records an answer that arrives after the reply to the client. [`Self::repairs`] then returns any new read
+    /// repairs.
     pub fn late(&mut self, node: NodeId, outcome: ReadOutcome) {
         self.hear(node, outcome);
     }
 
-    /// False for a node that is no owner.
+    /// Stores an owner's answer. Returns false if `node` is not an owner.
     fn hear(&mut self, node: NodeId, outcome: ReadOutcome) -> bool {
         let Some(owner) = self.owners.iter_mut().find(|o| o.node == node) else { return false };
         owner.lost = false;
@@ -267,7 +271,7 @@ impl ReadOp {
                 owner.heard = Heard::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // Of a read that nobody waits for any more: the others are asked again in the owner's epoch.
+            // This only happens after the reply. Before the reply, the node restarts the read in the owner's epoch.
             ReadOutcome::StaleEpoch { .. } => owner.heard = Heard::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.heard = Heard::Refused;
@@ -277,7 +281,7 @@ impl ReadOp {
         true
     }
 
-    /// The link to an owner broke: what it owes will not come, so somebody else is asked, if there is somebody.
+    /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
     pub fn lost(&mut self, node: NodeId) -> Next {
         match self.owners.iter_mut().find(|o| o.node == node && o.asked.is_some_and(|want| o.owes(want))) {
             Some(owner) => {
@@ -288,12 +292,12 @@ impl ReadOp {
         }
     }
 
-    /// The answers are late: everybody is asked.
+    /// Queries all remaining owners, because the answers are slow.
     pub fn hedge(&mut self) -> Next {
         self.ask(true)
     }
 
-    /// Owners whose record we hold, or whose digest equals a record that we hold, count.
+    /// Counts the owners that returned a record, or a digest that matches a returned record.
     fn tally(&self) -> Tally {
         let mut tally = Tally::new(self.owners.len(), self.needed).spread(self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
@@ -321,7 +325,8 @@ impl ReadOp {
         }
     }
 
-    /// Questions that the answers so far lead to; with `everybody` also to owners that nobody needs yet.
+    /// Returns the further requests that the answers so far make necessary. With `all_owners`, also queries the owners
+    /// that the quorum does not need yet.
     fn ask(&mut self, everybody: bool) -> Next {
         let mut asks = Vec::new();
         let mut put = |owner: &mut Owner, want| {
@@ -330,7 +335,8 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::held).collect();
         if held.is_empty() {
-            // One record at least must be on its way; where answers are late one more, for owners remember digests.
+            // At least one request for a full record must be in flight. A hedge adds another, because a fast digest may
+            // have come from an owner's cache.
             if everybody || !self.owners.iter().any(|o| o.owes(Want::Record) && !o.lost) {
                 let known = self.owners.iter().position(|o| matches!(o.heard, Heard::Digest(_)) && o.told().is_some());
                 let fresh = || self.owners.iter().position(|o| o.asked.is_none());
@@ -339,7 +345,7 @@ impl ReadOp {
                 }
             }
         } else {
-            // A digest that matches nothing we hold has to be looked at.
+            // Request the record of each owner whose digest matches no returned record.
             let odd = |o: &&mut Owner| matches!(o.heard, Heard::Digest(d) if !held.contains(&d));
             self.owners
                 .iter_mut()
@@ -373,8 +379,8 @@ impl ReadOp {
         Answer::Found { versions, context, latest: self.latest() }
     }
 
-    /// Owners that hold something else than the merge of all records that were seen, each once per merged record.
-    /// Tombstones and expired versions are mended like all others: whether they show is the business of readers.
+    /// Returns a read repair for each owner whose record differs from the merge of all returned records. An owner is
+    /// repaired once per merged record. Tombstones and expired versions are repaired too, because only reads hide them.
     pub fn repairs(&mut self, resolve: &dyn Resolve) -> Vec<Repair> {
         let mut told = self.owners.iter().filter_map(Owner::told);
         let first = told.next();
@@ -396,13 +402,13 @@ impl ReadOp {
         self.owners.iter_mut().filter(differs).map(mend).collect()
     }
 
-    /// Bytes of the values that it holds.
+    /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.records().flat_map(Record::versions).map(Version::value_bytes).sum()
     }
 
-    /// The error at the deadline.
+    /// The error for a read that reaches its deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
         if self.is_behind() {

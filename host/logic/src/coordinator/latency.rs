@@ -1,15 +1,15 @@
-//! How long recent operations took, in a few hundred bytes: a histogram whose past fades.
+//! Estimates the 99th percentile of recent latencies with a decaying logarithmic histogram of a few hundred bytes.
 
-/// Four for each doubling, up to 2^33 microseconds.
+/// Four buckets for each power of two, up to 2^33 microseconds.
 const BUCKETS: usize = 128;
-/// Notes after which all that was noted counts half as much.
+/// When the histogram has this many samples, all counts are halved.
 const FADES_AT: u32 = 2_048;
-/// Fewer notes than this say nothing.
+/// The minimum number of samples for an estimate.
 const NOTES_MIN: u32 = 200;
-/// The figure is worked out again after so many notes.
+/// The percentile is recomputed after this many samples.
 const REFRESH_EVERY: u32 = 32;
 
-/// See the module's own words.
+/// A histogram of recent latencies, in which older samples decay exponentially.
 #[derive(Clone, Debug)]
 pub struct Latencies {
     counts: [u16; BUCKETS],
@@ -24,20 +24,20 @@ impl Default for Latencies {
     }
 }
 
-/// The bucket of a time: its highest bit and the two bits after it.
+/// The bucket of a latency, determined by its highest set bit and the next two bits.
 fn bucket(us: u64) -> usize {
     let us = us.max(4);
     let high = us.ilog2() as usize;
     (4 * (high - 2) + (us >> (high - 2)) as usize - 4).min(BUCKETS - 1)
 }
 
-/// The first time that is in a later bucket.
+/// The exclusive upper bound of a bucket, in microseconds.
 fn end(bucket: usize) -> u64 {
     (5 + bucket as u64 % 4) << (bucket / 4)
 }
 
 impl Latencies {
-    /// Something took so long, microseconds.
+    /// Records a latency in microseconds.
     pub fn note(&mut self, us: u64) {
         self.counts[bucket(us)] += 1;
         self.total += 1;
@@ -52,7 +52,7 @@ impl Latencies {
         }
     }
 
-    /// What 99 of 100 did not exceed lately, microseconds, at most a quarter too much. `None` before enough was noted.
+    /// The 99th percentile of recent latencies in microseconds, overestimated by at most 25%. `None`: too few samples.
     #[must_use]
     pub fn p99_us(&self) -> Option<u64> {
         self.p99_us
@@ -60,7 +60,7 @@ impl Latencies {
 
     fn quantile(&self) -> u64 {
         let mut left = u64::from(self.total).div_ceil(100);
-        // From the slow end: the first bucket that holds more than one of a hundred of them together with those above.
+        // Walk down from the slowest bucket until 1% of the samples is covered.
         for (i, count) in self.counts.iter().enumerate().rev() {
             let count = u64::from(*count);
             if count >= left {
@@ -79,14 +79,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_time_is_before_the_end_of_its_bucket_and_no_further_than_a_quarter(us in 4u64..1 << 33) {
+        fn a_bucket_ends_at_most_a_quarter_above_its_latencies(us in 4u64..1 << 33) {
             let end = end(bucket(us));
             prop_assert!(us < end && end <= us + us / 4 + 1, "{us} {end}");
         }
 
-        /// Against a sorted list.
+        /// Compares the estimate with the exact percentile of a sorted list.
         #[test]
-        fn the_figure_is_the_naive_one_up_to_a_quarter(mut times in prop::collection::vec(4u64..1 << 30, 256..1_024)) {
+        fn the_estimate_is_at_most_a_quarter_too_high(mut times in prop::collection::vec(4u64..1 << 30, 256..1_024)) {
             let mut latencies = Latencies::default();
             times.truncate(times.len() / 32 * 32);
             times.iter().for_each(|us| latencies.note(*us));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_fades_and_nothing_is_said_before_there_is_one() {
+    fn the_estimate_needs_enough_samples_and_old_samples_decay() {
         let mut latencies = Latencies::default();
         (1..NOTES_MIN).for_each(|_| latencies.note(900));
         assert_eq!(latencies.p99_us(), None);

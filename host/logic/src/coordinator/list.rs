@@ -1,9 +1,10 @@
-//! A page of keys as its coordinator sees it.
+//! The coordinator's state machine for a quorum read of one page of a range or a scan.
 //!
-//! The first owner that answers reads the page; its last key fixes the interval. The other owners of the quorum are
-//! asked for what they hold otherwise in it. One that stops reading earlier shortens the interval, so every key that is
-//! shown, and every gap between two keys, was seen by R owners. A page is no snapshot: each key is as a get would have
-//! shown it while the page was made.
+//! The first owner that answers is the *lead*, and the last key of its page ends the *interval*. The other owners of
+//! the quorum return only their differences from the lead's page in that interval. An owner that stops reading earlier
+//! shortens the interval. So R owners have read every returned key, and every gap between two keys.
+//!
+//! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
 use crate::coordinator::get::quorum_lost;
 use crate::coordinator::quorum::{Spread, Tally, Verdict};
@@ -21,12 +22,12 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Intervals that are read for one page at most: where much was deleted or expired, it may be short.
+/// Maximum number of intervals read for one page. A page may be short if many keys are deleted or expired.
 const ROUNDS_MAX: u32 = 16;
-/// Records of one interval where the keyspace's plugin is asked about each of them.
+/// Maximum number of records in an interval if the keyspace's plugin must be called for each record.
 const ASKED_MAX: u32 = 100;
 
-/// What one owner said so far.
+/// An owner's response to the page request so far.
 #[derive(Clone, Debug)]
 enum Heard {
     Nothing,
@@ -38,24 +39,25 @@ enum Heard {
 struct Owner {
     node: NodeId,
     heard: Heard,
-    /// It was asked; `Some(true)`: for all of its records, before the interval was known.
+    /// `None`: not queried. `Some(true)`: queried for a full page, before the interval was known. `Some(false)`:
+    /// queried for differences.
     asked: Option<bool>,
-    /// Its link broke while the answer was under way.
+    /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
 }
 
-/// Which keys a page for a watcher has.
+/// Selects the keys of a page that is read for a watcher.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
-    /// All that exist.
+    /// All existing keys.
     Existing,
-    /// Those with a version of a later epoch, deleted ones included.
+    /// The keys with a version from after this epoch, including deleted keys.
     After(Epoch),
     /// These sorted engine keys, whether they exist or not.
     Keys(Vec<Bytes>),
 }
 
-/// A page under way.
+/// The coordinator's state of one page read in progress.
 #[derive(Clone, Debug)]
 pub struct ListOp {
     listing: Listing,
@@ -64,7 +66,7 @@ pub struct ListOp {
     needed: u8,
     spread: Spread,
     owners: Vec<Owner>,
-    /// The one whose page fixes the interval.
+    /// The index of the owner whose page determines the interval.
     lead: Option<usize>,
     refusals: BTreeSet<Refused>,
     began: (MonoUs, Epoch),
@@ -76,45 +78,44 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// Keys of the interval, while a plugin is asked about them.
+    /// The keys and the end of the interval, held while the keyspace's plugin processes the keys.
     asked: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
-/// A key that may be shown.
+/// A key that is a candidate for the page.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// See [`Key::engine_key`].
     pub engine_key: Bytes,
-    /// What readers see of it, as far as that is known without the keyspace's plugin.
+    /// The key's visible state, before the keyspace's plugin has processed it.
     pub listed: Listed,
 }
 
-/// What was found in an interval.
+/// The merged result of reading one interval from R owners.
 #[derive(Clone, Debug, Default)]
 pub struct Interval {
-    /// Keys that may be shown, in order.
+    /// The candidate keys for the page, in reading order.
     pub found: Vec<Found>,
-    /// Its last boundary; `None`: the end of the span.
+    /// The boundary at which the interval ends. `None`: the end of the span.
     pub stop: Option<Bytes>,
-    /// Keys of which owners hold different records, with those.
+    /// The keys on which the owners differ, with each owner's record, for read repair.
     pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
 }
 
-/// What an answer leads to.
+/// What the coordinator must do after an owner has answered a page request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// Ask these owners.
+    /// Send these page requests.
     Ask(Vec<(NodeId, PageAsk)>),
-    /// R owners have answered: [`ListOp::interval`].
+    /// R owners have answered. Get the result from [`ListOp::interval`].
     Read,
-    /// It is over.
+    /// The quorum can't be reached. Fail the request with this error.
     Lost(OpError),
 }
 
 impl ListOp {
-    /// A page for which `needed` of `owners` must answer, the ones that will answer soonest first.
+    /// Creates a page read with the quorum `needed`. `owners` must be sorted by expected latency.
     #[must_use]
     pub fn new(listing: Listing, owners: Vec<NodeId>, (needed, spread): (u8, Spread), policy: Policy) -> Self {
         let owner = |(i, node)| Owner { node, heard: Heard::Nothing, asked: (i == 0).then_some(true), lost: false };
@@ -140,25 +141,25 @@ impl ListOp {
         }
     }
 
-    /// The same, begun at that moment, in that epoch.
+    /// Sets the start time and the epoch of the read.
     #[must_use]
     pub fn began(self, began: (MonoUs, Epoch)) -> Self {
         Self { began, ..self }
     }
 
-    /// The same for a client that has said how many owners must answer, if it has.
+    /// Records the client's override of the read quorum R, if any.
     #[must_use]
     pub fn asked_for(self, quorum: Option<u8>) -> Self {
         Self { quorum, ..self }
     }
 
-    /// The same with limits for the bytes and the records of a page. One record may be larger.
+    /// Limits the bytes and the records of the page. A single record may exceed the byte limit.
     #[must_use]
     pub fn within(self, bytes_max: usize, records_max: u32) -> Self {
         Self { bytes_max, records_max, ..self }
     }
 
-    /// The same without these owners: their release can't read pages.
+    /// Excludes owners whose release does not support page reads.
     #[must_use]
     pub fn without(mut self, unable: &[NodeId]) -> Self {
         for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
@@ -167,7 +168,7 @@ impl ListOp {
         self
     }
 
-    /// Makes it a page for a watcher. The first owner is the one that the watcher follows, so it must answer.
+    /// Makes this a page for a watcher. The watcher follows the first owner, so that owner must answer.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -179,44 +180,44 @@ impl ListOp {
         matches!(self.watched, Some(Watched::After(_) | Watched::Keys(_)))
     }
 
-    /// The same page, continued with what is left of its span.
+    /// Takes over the keys and counters that `before` has collected, to continue its page with the rest of the span.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
         let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
         Self { found, count, bytes, read_bytes, rounds, watched, ..self }
     }
 
-    /// What is left to read.
+    /// The client's request, with its span narrowed to the part that is still unread.
     #[must_use]
     pub const fn listing(&self) -> &Listing {
         &self.listing
     }
 
-    /// How the versions of its keyspace supersede one another.
+    /// The conflict resolution policy of the keyspace.
     #[must_use]
     pub const fn policy(&self) -> Policy {
         self.policy
     }
 
-    /// Owners that must answer, if the client has said it, and the distinct zones that they must lie in.
+    /// The client's override of R, if any, and the required number of distinct zones.
     #[must_use]
     pub const fn wants(&self) -> (Option<u8>, u8) {
         (self.quorum, self.spread.zones_min)
     }
 
-    /// When it began, and in which epoch: owners and quorum are those of then.
+    /// The start time and the epoch of the read. Its owners and quorum are those of that epoch.
     #[must_use]
     pub const fn begun(&self) -> (MonoUs, Epoch) {
         self.began
     }
 
-    /// Whether these are the owners that it asks, in any order.
+    /// Whether the read has exactly these owners, in any order.
     #[must_use]
     pub fn is_for(&self, owners: &[NodeId]) -> bool {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
     }
 
-    /// Who owes an answer, and to which question.
+    /// The requests that have not been answered, with their owners.
     #[must_use]
     pub fn unanswered(&self) -> Vec<(NodeId, PageAsk)> {
         let owes = |owner: &&Owner| owner.asked.is_some() && matches!(owner.heard, Heard::Nothing);
@@ -230,7 +231,7 @@ impl ListOp {
         })
     }
 
-    /// The question for an owner: all of its records, or those that the first one does not have.
+    /// Builds the request for an owner: for a full page, or for its differences from the lead's page.
     fn ask_of(&self, owner: &Owner) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
         let lead = self.lead_page().filter(|_| owner.asked != Some(true));
@@ -239,12 +240,12 @@ impl ListOp {
             None => span.clone(),
         };
         let wanted = if *show == Show::Count { u32::MAX } else { limit.saturating_sub(self.found.len() as u32) };
-        // Where much was deleted, each interval is larger than the one before.
+        // Each round reads four times as many records, to get past long runs of deleted keys.
         let wanted = wanted.max(1).saturating_mul(1 << (2 * self.rounds).min(16));
         let most = if self.policy.role.sees_values() || self.policy.typed() { ASKED_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // Where the first owner lacks much, the others have more than it.
+            // The lead may lack many records, so the other owners may return up to the full limit.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -253,12 +254,12 @@ impl ListOp {
         }
     }
 
-    /// Takes in one owner's answer.
+    /// Handles an owner's answer, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: PageOutcome) -> Next {
         let Some(at) = self.owners.iter().position(|owner| owner.node == node) else { return Next::Wait };
         self.owners[at].lost = false;
         match outcome {
-            // The caller begins again.
+            // The caller restarts the read in the new epoch.
             PageOutcome::StaleEpoch { .. } => return Next::Wait,
             PageOutcome::Refused(refused) => {
                 self.refusals.insert(refused);
@@ -279,7 +280,7 @@ impl ListOp {
         self.next()
     }
 
-    /// The link to an owner broke: what it owes will not come.
+    /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
     pub fn lost(&mut self, node: NodeId) -> Next {
         let owes = |o: &&mut Owner| o.node == node && o.asked.is_some() && matches!(o.heard, Heard::Nothing);
         match self.owners.iter_mut().find(owes) {
@@ -291,7 +292,7 @@ impl ListOp {
         }
     }
 
-    /// The answers are late: one more owner is asked.
+    /// Queries one more owner, because the answers are slow. A watcher's page first waits for the followed owner.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
@@ -319,7 +320,7 @@ impl ListOp {
         }
     }
 
-    /// Asks owners until as many are in play as are needed: one, until its page says which interval it is.
+    /// Queries owners until enough can answer. One owner is enough until the lead's page has determined the interval.
     fn ask(&mut self, one_more: bool) -> Next {
         let mut asks = Vec::new();
         let mut more = one_more;
@@ -338,7 +339,7 @@ impl ListOp {
         if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
     }
 
-    /// What the owners hold in the interval that all of them have read.
+    /// Merges the owners' pages over the interval that all of them have read.
     #[must_use]
     pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
@@ -374,7 +375,7 @@ impl ListOp {
         interval
     }
 
-    /// What a reader may see of a record; nothing if the key is certainly absent.
+    /// The visible state of a record. Returns `None` if the key does not belong in the page.
     fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
         if let Some(Watched::After(epoch)) = self.watched
             && record.versions().iter().all(|version| version.epoch <= epoch)
@@ -388,7 +389,7 @@ impl ListOp {
         } else {
             record
         };
-        // A resolver that looks at values decides about deletes as well.
+        // A resolver that merges values also decides between tombstones and values, so it needs the tombstones.
         let tells_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let told = |v: &&Version| if tells_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
         let mut versions: Vec<Version> = record.versions().iter().filter(told).cloned().collect();
@@ -405,23 +406,23 @@ impl ListOp {
         Some(Found { engine_key: engine_key.clone(), listed })
     }
 
-    /// Keeps what was found while the keyspace's plugin is asked about it.
+    /// Holds the keys of an interval while the keyspace's plugin processes them.
     pub fn keep(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
         self.asked = Some((found, stop));
     }
 
-    /// Gives that back.
+    /// Returns the keys and the boundary that [`Self::suspend`] stored.
     pub fn kept(&mut self) -> Option<(Vec<Found>, Option<Bytes>)> {
         self.asked.take()
     }
 
-    /// True while the keyspace's plugin is asked, and nothing else is waited for.
+    /// Whether the read waits only for the keyspace's plugin.
     #[must_use]
     pub const fn thinks(&self) -> bool {
         self.asked.is_some()
     }
 
-    /// Takes the keys of an interval into the page, as far as there is room. The answer, if the page is done.
+    /// Adds the keys of an interval to the page, up to the page's limits. Returns the answer if the page is complete.
     pub fn take(&mut self, found: Vec<Found>, stop: Option<Bytes>) -> Option<Answer> {
         self.rounds += 1;
         self.read_bytes += self.lead_page().map_or(0, Page::bytes) as u64;
@@ -442,7 +443,7 @@ impl ListOp {
             let bytes = listed.bytes();
             let counts = self.listing.show == Show::Count;
             if !counts && !self.found.is_empty() && self.bytes + bytes > self.bytes_max {
-                // It goes on with this key.
+                // The next page starts with this key.
                 let key = &engine_key;
                 stop = Some(if self.listing.span.reverse { [&key[..], &[0]].concat().into() } else { key.clone() });
                 (full, last) = (true, None);
@@ -460,7 +461,7 @@ impl ListOp {
                 break;
             }
         }
-        // The rest of the last partition key has been shown.
+        // Skip the remaining sort keys of the last partition key, which is already in the page.
         if let (Some(last), Some(at)) = (last, &mut stop) {
             *at = last.max(at.clone());
         }
@@ -474,7 +475,7 @@ impl ListOp {
         None
     }
 
-    /// Bytes of the values that it holds.
+    /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         let pages = self.owners.iter().map(|owner| if let Heard::Page(page) = &owner.heard { page.bytes() } else { 0 });
@@ -482,7 +483,7 @@ impl ListOp {
         self.bytes + pages.sum::<usize>() + asked.map(Version::value_bytes).sum::<usize>()
     }
 
-    /// The error at the deadline.
+    /// The error for a page read that reaches its deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
         let (acks, owners) = (self.tally().acks(), self.owners.len() as u8);
@@ -490,7 +491,7 @@ impl ListOp {
     }
 }
 
-/// A page of all records as the answer to an owner that has the records of `lead`.
+/// Converts a full page into its differences from `lead`, as if the owner had been queried for differences.
 fn compared(lead: &Page, page: Page) -> Page {
     let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
     let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();
@@ -499,7 +500,7 @@ fn compared(lead: &Page, page: Page) -> Page {
     Page { rows, missing, stop: page.stop }
 }
 
-/// What each owner holds of the keys on which they differ.
+/// Finds the keys on which the owners differ, and returns each owner's record for those keys.
 fn differing<'a>(
     lead: &'a Page,
     pages: &[(NodeId, &'a Page)],

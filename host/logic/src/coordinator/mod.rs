@@ -1,6 +1,7 @@
 //! The state machines of single client operations: quorum counting, puts, gets, pages, batches and watches.
 //!
-//! They know neither the cluster nor the other operations. [`crate::node`] connects them to both.
+//! The state machines have no access to the cluster state or to other operations. [`crate::node`] connects them to
+//! both.
 
 pub mod quorum;
 pub mod latency;

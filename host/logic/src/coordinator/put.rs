@@ -1,4 +1,16 @@
-//! One write (a put or a delete) as its coordinator sees it, from the stamp to the quorum.
+//! The coordinator's state machine for one quorum write: a put, a delete or an operation on a data type.
+//!
+//! The node sends the version to all N owners of the key, and passes each answer to [`WriteOp::answered`], which
+//! returns the [`Next`] step. The write succeeds when W owners have stored it. It fails when so few owners are left
+//! that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
+//!
+//! Four cases extend this basic flow:
+//!
+//! - **An owner has a later timestamp.** Last-write-wins would discard the write, so the coordinator retries with a
+//!   greater timestamp. Once the timestamp is final ([`WriteOp::is_ordered`]), the owner merges the write instead.
+//! - **The keyspace is causal.** The coordinator first stores the write locally, which allocates its dot.
+//! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
+//! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
 
 use crate::cluster::{TableDigest, Tables};
 use crate::coordinator::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
@@ -19,44 +31,50 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How often owners may answer with a later timestamp after that of a write is final, before the write gets a new one.
+/// How often the coordinator asks owners to merge a write with a final timestamp, before it chooses a new timestamp.
 const MERGES_MAX: u8 = 8;
 
-/// A node outside the owner list that may keep a write for an owner (the Dynamo paper, 4.6).
+/// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
 #[derive(Clone, Debug)]
 struct StandIn {
     node: NodeId,
     zone: u8,
-    /// The owner it was asked to stand in for, as a position; `None`: not asked.
+    /// The index of the owner that this node substitutes for. `None`: the coordinator has not used this node.
     seat: Option<usize>,
+    /// Whether the node stored the hint. `None`: it has not answered.
     answer: Option<bool>,
 }
 
-/// Who shall hold a write, while it may be that its partition moves.
+/// The replicas that a write goes to. While its partition moves, these are the old and the new owners.
+///
+/// Each two-element array has one entry for the old owners and one for the new owners. Without a move, only the first
+/// entry applies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Seats {
-    /// All owners.
+    /// All owners, the old owners first.
     pub owners: Vec<NodeId>,
-    /// See [`Tally::tables`].
+    /// The old and the new owners, as bit sets of indices into `owners`. Both are zero if the partition does not move.
     pub tables: [u16; 2],
-    /// How many of each table must take it; where there is one, the first.
+    /// The write quorum W: the number of acknowledgements needed from each owner set.
     pub needed: [u8; 2],
-    /// How many replicas of each table must store the write before its timestamp is final; see [`WriteOp::is_ordered`].
+    /// How many owners of each set must store the write before its timestamp is final. See [`WriteOp::is_ordered`].
     pub ordering: [u8; 2],
-    /// How far apart those must be who take it.
+    /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
-    /// Nodes that may stand in for owners, each with its zone, the first before the others.
+    /// The available fallback nodes with their zones, in order of preference. Empty unless the quorum is sloppy.
     pub stand_ins: Vec<(NodeId, u8)>,
 }
 
 impl Seats {
-    /// The owners of these tables. The client may say how many of them must take it: as many as a table has at most.
+    /// Builds the replica set for a partition's owners. `quorum` overrides the keyspace's W, and is capped at the size
+    /// of each owner set.
     #[must_use]
     pub fn of(tables: Tables<'_>, quorum: Option<u8>) -> Self {
         let owners = tables.all();
         let most = [tables.old, tables.next.unwrap_or(tables.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(tables.w[i]).min(most[i]));
-        // Any W replicas that stored an earlier write include one of these, and it would have refused this one.
+        // The ordering quorum is a majority that also overlaps every write quorum. So if an acknowledged write has a
+        // later timestamp, at least one of these owners reports it.
         let ordering = [0, 1].map(|i| (most[i] / 2 + 1).max((most[i] + 1).saturating_sub(tables.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -66,16 +84,16 @@ impl Seats {
     }
 }
 
-/// How far a write has come. Writes of causal keyspaces begin at `NeedsDot`, all others at `Replicating`.
+/// The progress of a write. Writes to causal keyspaces begin at `NeedsDot`, all others at `Replicating`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     /// The version has no dot yet. The coordinator's own store must allocate one before any other owner gets the write.
     NeedsDot,
     /// The local write that allocates the dot is in progress.
     AllocatingDot,
-    /// The owners get the version. One that stores a later timestamp makes the coordinator choose a new timestamp.
+    /// The version is being sent to the owners. If an owner has a later timestamp, the coordinator chooses a new one.
     Replicating,
-    /// The timestamp is final: see [`WriteOp::is_ordered`].
+    /// Enough owners have stored the write that its timestamp is final. See [`WriteOp::is_ordered`].
     Ordered,
 }
 
@@ -85,73 +103,76 @@ impl Stage {
     }
 }
 
-/// A write under way.
+/// The coordinator's state of one write in progress.
 #[derive(Clone, Debug)]
 pub struct WriteOp {
-    /// Which record.
     pub key: Key,
-    /// The version that this attempt sends. In a causal keyspace its dot has no counter until this node's own disk has
-    /// taken it, and nobody else hears of it before.
+    /// The version that the current attempt sends. In a causal keyspace, the dot's counter is zero until the
+    /// coordinator has stored the version locally. No other node gets the version before then.
     pub version: Version,
-    /// Dots that it supersedes.
+    /// The dots of the versions that this write replaces.
     pub past: Context,
-    /// Of an operation on a data type, until our own disk has done it: the version has no value before.
+    /// A data type operation that the coordinator's store has yet to apply. Until then, `version` has no value.
     pub apply: Option<Apply>,
-    /// The operation that makes the version, and the claim of this attempt: zero for a first one. See `node::recall`.
+    /// Deduplicates retries of a data type operation: its receipt id, and the claim timestamp of this attempt (zero for
+    /// the first attempt). See `node::requests::dedup`.
     pub receipt: Option<(ReceiptId, Hlc)>,
-    /// Who shall hold it.
+    /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
     pub owners: Vec<NodeId>,
-    /// What an ack promises.
+    /// The durability that an owner must reach before it acknowledges the write.
     pub durability: Durability,
-    /// How versions of the keyspace supersede one another.
+    /// The conflict resolution policy of the keyspace.
     pub policy: Policy,
-    /// The client allows other nodes to stand in for owners.
+    /// Whether the client requested a sloppy quorum.
     pub sloppy: bool,
-    /// How many owners must take it, where the client has said so.
+    /// The client's override of the keyspace's write quorum W.
     pub quorum: Option<u8>,
-    /// This node's tables in the epoch of the version.
+    /// The digest of the coordinator's ring in the version's epoch. Owners compare it with their own.
     pub table: TableDigest,
     stage: Stage,
+    /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     tables: [u16; 2],
     tally: Tally,
-    /// See [`Seats::ordering`] and [`Self::is_ordered`].
+    /// How many owners of each set must store the write before its timestamp is final.
     ordering: [u8; 2],
-    /// Answers with a later timestamp that came after that.
+    /// The number of `StaleTimestamp` answers to the current attempt. See [`MERGES_MAX`].
     superseded: u8,
+    /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
-    /// Owners that refused for a reason that does not pass, one bit each.
+    /// Bit set of the owners that refused permanently. These owners get no hint.
     never: u16,
-    /// Of a sloppy quorum only, in the order in which they are asked.
+    /// The fallback nodes of a sloppy quorum, in order of preference.
     stand_ins: Vec<StandIn>,
     spread: Spread,
+    /// Whether the wait for slow owners has ended, so that fallback nodes may substitute for them.
     late: bool,
-    /// What the data type said.
+    /// The data type's reply to the client.
     said: Option<Bytes>,
 }
 
-/// What an answer leads to.
+/// What the coordinator must do after a node has answered a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// An owner holds a later stamp, and the stamp of this write is final: ask that owner to merge it as it is.
+    /// The owner has a later timestamp, but the timestamp of this write is final. Send the write to that owner again,
+    /// to be merged unchanged.
     Merge,
-    /// An owner holds a later stamp: write a new version, stamped above it.
+    /// A node reported a later timestamp. Retry the write with a greater timestamp.
     Restamp {
-        /// The latest stamp there.
+        /// The timestamp that the retry must exceed.
         above: Hlc,
     },
-    /// An owner is in a later epoch: write again once this node is there too.
+    /// The answering node is in a later epoch. Retry the write when the coordinator has reached that epoch.
     AwaitEpoch {
-        /// The owner's epoch.
         epoch: Epoch,
     },
-    /// It is over.
+    /// Send this reply to the client.
     Done(Reply),
 }
 
 impl WriteOp {
-    /// A write of `version`.
+    /// Creates the state for a write of `version`, which replaces the versions in the accompanying context.
     #[must_use]
     pub fn new(
         key: Key,
@@ -188,6 +209,7 @@ impl WriteOp {
         op
     }
 
+    /// Sets the owners and fallback nodes, and starts a new tally.
     fn sit(&mut self, Seats { owners, tables, needed, ordering, spread, stand_ins }: Seats) {
         self.tally = Tally::new(owners.len(), 0).tables(tables, needed).spread(spread);
         let stand_in = |(node, zone)| StandIn { node, zone, seat: None, answer: None };
@@ -198,21 +220,24 @@ impl WriteOp {
         (self.ordering, self.superseded) = (ordering, 0);
     }
 
-    /// True when the timestamp is final: a majority of the replicas stored the write with it, so no write that was
-    /// acknowledged before this one began has a later one. A replica with a later timestamp holds a newer write, whose
-    /// client may have read this one. A new timestamp would put this write above that one.
+    /// Whether the timestamp of the write is final.
+    ///
+    /// It is final once a majority of the owners, overlapping every write quorum, has stored the write. No write that
+    /// was acknowledged before this write began can then have a later timestamp. So a later timestamp belongs to a
+    /// newer write, whose client may have read this write. A retry with a greater timestamp would wrongly overwrite
+    /// that newer write.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.stage == Stage::Ordered
     }
 
-    /// Continues an earlier attempt with its version. `ordered`: the timestamp of that attempt was final.
+    /// Continues an earlier attempt by reusing its version. `ordered` is true if that attempt's timestamp was final.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
         self.version = version;
     }
 
-    /// Records that the coordinator's own store has got the job that allocates the dot.
+    /// Records that the coordinator has queued the local write that allocates the dot.
     pub fn start_allocating_dot(&mut self) {
         self.stage = Stage::AllocatingDot;
     }
@@ -231,26 +256,26 @@ impl WriteOp {
         self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.past.bytes()
     }
 
-    /// Whether these are the owners that it needs, table by table.
+    /// Whether the write is addressed to exactly the old and the new owners in `replicas`.
     #[must_use]
     pub fn is_for(&self, seats: &Seats) -> bool {
         self.owners == seats.owners && self.tables == seats.tables
     }
 
-    /// Distinct zones that those must lie in who take it.
+    /// The number of distinct zones that the acknowledgements must come from.
     #[must_use]
     pub fn zones_min(&self) -> u8 {
         self.spread.zones_min
     }
 
-    /// True while the version has no name: our own disk has not taken it.
+    /// Whether the version still lacks its dot, because the coordinator has not stored it locally yet.
     #[must_use]
     pub fn is_nameless(&self) -> bool {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// What a retry of this write goes by. An operation that was done before stays done when a retry of it gets no
-    /// name.
+    /// The identity that a retry of this write must reuse. A data type operation that an earlier attempt applied keeps
+    /// that attempt's dot, even if this attempt allocated none.
     #[must_use]
     pub fn name(&self) -> Name {
         let name = Name { ordered: self.is_ordered(), ..Name::of(&self.version) };
@@ -260,31 +285,36 @@ impl WriteOp {
         }
     }
 
-    /// True when this retry can't say that nothing was written.
+    /// Whether an earlier attempt has already applied this data type operation. An error must then not claim that
+    /// nothing was written.
     #[must_use]
     pub fn is_again(&self) -> bool {
         matches!(self.apply, Some(Apply { deed: Deed::Again(_), .. }))
     }
 
-    /// True when other nodes may stand in for owners.
+    /// Whether the write has fallback nodes that can substitute for owners.
     #[must_use]
     pub fn is_sloppy(&self) -> bool {
         !self.stand_ins.is_empty()
     }
 
-    /// From now on owners that have not answered are taken for absent.
+    /// Stops waiting for slow owners: [`Self::choose_fallbacks`] then treats owners that have not answered as
+    /// unavailable.
     pub fn mark_late(&mut self) {
         self.late = true;
     }
 
-    /// Asks as many nodes to stand in for owners that are away, late or not willing as the quorum lacks, and no more:
-    /// pairs of such a node and the owner.
+    /// Chooses fallback nodes for owners that are unreachable, are overdue or have refused. Chooses only as many as the
+    /// quorum needs.
+    ///
+    /// Returns `(fallback node, owner)` pairs. The caller must send each fallback node a hint for its owner.
     pub fn call_stand_ins(&mut self, is_there: impl Fn(NodeId) -> bool) -> Vec<(NodeId, NodeId)> {
         let mut called = Vec::new();
         let nobody = self.stand_ins.is_empty() || self.is_nameless();
         if nobody || self.tally.verdict() != Verdict::Pending {
             return called;
         }
+        // Each owner has one slot in the quorum. Find the slots that are filled, or that a pending answer can fill.
         let (mut seats, mut spread) = (0u16, self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
             let comes = !self.tally.answered(i) && !self.late && is_there(*owner);
@@ -297,14 +327,16 @@ impl WriteOp {
                 spread.zones[seat] = *zone;
             }
         }
+        // Assign fallback nodes to empty slots until the quorum is within reach.
         while !self.tally.suffices(seats, &spread) {
-            // While the partition moves, an owner in both tables is worth two.
+            // While the partition moves, prefer a slot that counts for both the old and the new owners.
             let free = (0..self.owners.len()).filter(|i| seats & 1 << i == 0);
             let worth = |i: &usize| core::cmp::Reverse(self.tally.lacking(*i, seats, &spread));
             let seat = free.min_by_key(worth);
             let known = |zone: u8| (0..self.owners.len()).any(|i| seats & 1 << i != 0 && spread.zones[i] == zone);
             let free = |s: &&mut StandIn| s.seat.is_none() && is_there(s.node);
-            // Where zones count, one that is not there yet comes first; `min_by_key` keeps the order otherwise.
+            // If zones are required, prefer a node in a zone that is not covered yet. `min_by_key` keeps the order of
+            // ties.
             let next = self.stand_ins.iter_mut().filter(free).min_by_key(|s| spread.zones_min > 1 && known(s.zone));
             let (Some(seat), Some(next)) = (seat, next) else { break };
             next.seat = Some(seat);
@@ -315,38 +347,39 @@ impl WriteOp {
         called
     }
 
-    /// Nodes that were asked to stand in for an owner and have not answered, and that owner.
+    /// The `(fallback node, owner)` pairs of the hints that were sent and have not been answered.
     pub fn unanswered_stand_ins(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
         let open = |s: &StandIn| s.seat.filter(|_| s.answer.is_none()).map(|seat| (s.node, self.owners[seat]));
         self.stand_ins.iter().filter_map(open)
     }
 
-    /// Owners that have not answered this attempt.
+    /// The owners that have not answered the current attempt.
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
         let open = |(i, node): (usize, &NodeId)| (!self.tally.answered(i)).then_some(*node);
         self.owners.iter().enumerate().filter_map(open)
     }
 
-    /// Owners that are not known to hold this attempt's version, may take it yet, and whom nobody stands in for.
+    /// The owners that need a hint: they have not acknowledged or permanently refused, and no fallback node has a hint
+    /// for them.
     pub fn owed(&self) -> impl Iterator<Item = NodeId> + '_ {
         let settled = |i| self.tally.acked(i) || self.tally.kept(i) || self.never & 1 << i != 0;
         self.owners.iter().enumerate().filter(move |(i, _)| !settled(*i)).map(|(_, node)| *node)
     }
 
-    /// Nodes that certainly hold this attempt's version, or one that supersedes it: owners, and those that stand in for
-    /// others.
+    /// The number of nodes known to store this attempt's version or a version that supersedes it. Counts owners and
+    /// fallback nodes.
     #[must_use]
     pub fn holders(&self) -> u8 {
         self.tally.acks() + self.tally.hints()
     }
 
-    /// Takes in an owner's answer that came after the reply. True when the owner would take the version if it did not
-    /// come as a write of this moment.
+    /// Handles an owner's answer that arrives after the reply to the client. Returns true if the owner rejected the
+    /// timestamp or the epoch. The caller must then resend the version as a repair, which skips those checks.
     pub fn late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
         matches!(self.answered(owner, outcome), Next::Merge | Next::Restamp { .. } | Next::AwaitEpoch { .. })
     }
 
-    /// Takes in the answer to this attempt of an owner, or of a node that stands in for one.
+    /// Handles the answer of an owner or a fallback node to the current attempt, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
         if self.stage == Stage::AllocatingDot && node == self.version.dot.node {
             self.stage = Stage::NeedsDot;
@@ -369,7 +402,7 @@ impl WriteOp {
             }
             WriteOutcome::Recalled(_) => {}
             WriteOutcome::NotApplied(_) if self.is_again() => return Next::Done(Err(self.lost())),
-            // Another owner may have the room that this node lacks.
+            // This node has no capacity for a plugin instance, but another owner may be able to coordinate the write.
             WriteOutcome::NotApplied(TypeError::NoRoom(_)) => return Next::Done(Err(self.not_named(Refused::Busy))),
             WriteOutcome::NotApplied(error) => return Next::Done(Err(OpError::Type { error: error.clone() })),
             WriteOutcome::Refused(refused) if self.is_nameless() => {
@@ -377,8 +410,9 @@ impl WriteOp {
                 return Next::Done(Err(self.not_named(*refused)));
             }
             WriteOutcome::StaleStamp { .. } if self.merges() => return Next::Merge,
-            // No ack. Where the later write was acknowledged, every write quorum meets an owner that says so: an
-            // attempt that wins all the same was above everything acknowledged before it began.
+            // A stale timestamp is not an acknowledgement. If the later write was acknowledged, every write quorum
+            // includes an owner that reports it. So an attempt that succeeds is later than all writes acknowledged
+            // before it began.
             WriteOutcome::StaleStamp { latest } => return Next::Restamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
@@ -387,20 +421,21 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // In a causal keyspace a new timestamp changes no order.
+        // A causal keyspace orders versions by their contexts, so its timestamps never need to become final.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
         self.next()
     }
 
-    /// Whether an owner with a later timestamp is asked to merge the write. Owners of an earlier release can't, and say
-    /// the same again.
+    /// Counts a `StaleTimestamp` answer, and returns whether to ask the owner to merge the write. Owners of an older
+    /// release ignore that request and repeat their answer, so [`MERGES_MAX`] limits the requests.
     fn merges(&mut self) -> bool {
         self.superseded = self.superseded.saturating_add(1);
         self.is_ordered() && self.superseded <= MERGES_MAX
     }
 
+    /// Handles the answer of a node that is not an owner. Only a fallback node that was sent a hint counts.
     fn stood_in(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
         let asked = self.stand_ins.iter_mut().find(|s| s.node == node);
         let Some((stand_in, seat)) = asked.and_then(|s| s.seat.map(|seat| (s, seat))) else { return Next::Wait };
@@ -410,7 +445,7 @@ impl WriteOp {
                 self.tally.keep(seat, stand_in.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // It keeps nothing below a clock that it has promised to be over.
+            // The fallback node has promised tombstone GC to accept no hints at or below `latest`.
             WriteOutcome::StaleStamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Restamp { above: *latest };
             }
@@ -448,7 +483,8 @@ impl WriteOp {
         Answer::Written { written: self.version.written, acks, hints, context }
     }
 
-    /// Starts over with another version, and with those who own its key now: answers to the one before no longer count.
+    /// Starts a new attempt with another version and the key's current owners. Answers to the previous attempt no
+    /// longer count.
     pub fn again(&mut self, version: Version, seats: Seats) {
         self.resume(version, false);
         self.sit(seats);
@@ -456,7 +492,7 @@ impl WriteOp {
         self.never = 0;
     }
 
-    /// The error at the deadline.
+    /// The error for a write that reaches its deadline without a quorum.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
         OpError::Timeout {
@@ -468,9 +504,12 @@ impl WriteOp {
         }
     }
 
+    /// The error for a write whose dot the coordinator could not allocate. [`OpError::NoDot`] guarantees that nothing
+    /// was written.
     fn not_named(&self, refused: Refused) -> OpError {
         match refused {
-            // After some failures of a store nobody knows what it holds: another owner would name the write once more.
+            // After a store failure, the write may be on disk with a dot. A retry on another owner would allocate a
+            // second dot.
             Refused::Store | Refused::TooManySiblings => self.lost(),
             _ if self.is_again() => self.lost(),
             refused => OpError::NotNamed { refused: refused.to_string() },
@@ -482,6 +521,7 @@ impl WriteOp {
         OpError::TooManySiblings { max: SIBLINGS_MAX as u32, acks, needed, owners, causal: self.policy.causal }
     }
 
+    /// The error for a write that can no longer reach its quorum.
     fn lost(&self) -> OpError {
         if self.refusals.contains(&Refused::TooManySiblings) {
             return self.too_many_siblings();
@@ -497,7 +537,7 @@ impl WriteOp {
     }
 }
 
-/// The distinct reasons of refusals, for people.
+/// Formats the reasons for refusals as a comma-separated list for an error message.
 #[must_use]
 pub fn reasons(refusals: &BTreeSet<Refused>) -> String {
     let mut out = String::new();

@@ -1,71 +1,74 @@
-//! The tally of a quorum, and the one place that compares a count with W or R, and zones with how many are wanted.
+//! Quorum counting. This is the only code that compares acknowledgements with R or W, and their zones with the required
+//! number.
 
-/// Owners of one key, at most: the ring is never wider.
+/// Maximum number of owners of a key. The ring never assigns more.
 pub const OWNERS_MAX: usize = 16;
 
-/// What the answers so far amount to.
+/// The state of a quorum, given the answers so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Neither yet.
+    /// The outcome depends on answers that are still missing.
     Pending,
-    /// Enough distinct nodes did it.
+    /// Enough distinct nodes have acknowledged.
     Won,
-    /// So many refused that enough never will.
+    /// Too many nodes have refused for the quorum to be reached.
     Lost,
 }
 
-/// How far apart those must be who did it. Zones are small numbers, the same for nodes of the same zone.
+/// The zone requirement of a quorum. Zones are numbered, and nodes in the same zone have the same number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Spread {
-    /// Distinct zones; zero and one ask for nothing.
+    /// The number of distinct zones that the acknowledgements must come from. Zero and one mean no requirement.
     pub zones_min: u8,
-    /// The zone of each owner, below [`Self::ZONES_MAX`].
+    /// The zone number of each owner, less than [`Self::ZONES_MAX`].
     pub zones: [u8; OWNERS_MAX],
 }
 
 impl Spread {
-    /// Zones that are told apart.
+    /// Maximum number of distinct zones.
     pub const ZONES_MAX: u8 = 32;
 
-    /// The first of the candidates. Where zones count, one goes first whose zone has no owner of the set `asked`.
+    /// Picks the first of the candidate owners. If zones are required, prefers one whose zone has no owner in the bit
+    /// set `asked`.
     #[must_use]
     pub fn next_to_ask(&self, asked: u16, candidates: impl Iterator<Item = usize>) -> Option<usize> {
         let is_asked = |zone: u8| (0..OWNERS_MAX).any(|owner| asked & 1 << owner != 0 && self.zones[owner] == zone);
         candidates.min_by_key(|owner| self.zones_min > 1 && is_asked(self.zones[*owner]))
     }
 
-    /// Distinct zones of these owners.
+    /// The number of distinct zones of the given owners.
     #[must_use]
     pub fn zones_of(&self, owners: impl Iterator<Item = usize>) -> u8 {
         owners.fold(0u32, |seen, owner| seen | 1 << self.zones[owner]).count_ones() as u8
     }
 }
 
-/// Who of a key's owners did it, and who refused. Owners are positions in the owner list.
+/// Counts which owners of a key have acknowledged a request and which have refused. An owner is identified by its index
+/// in the owner list.
 ///
-/// In a sloppy quorum another node may stand in for an owner. Owner and stand-in are one seat, and a seat counts once:
-/// when the hint is delivered the owner holds the write in the stand-in's place, and no fewer nodes than before.
+/// In a sloppy quorum, an owner and its fallback node share one *slot*, which counts once. Delivering the hint moves
+/// the copy from the fallback node to the owner, so the number of copies never falls below the count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tally {
     owners: u8,
-    /// Of each table; where there is one, the first.
+    /// The acknowledgements needed from the old and from the new owners. Without a move, only the first entry applies.
     needed: [u8; 2],
     acked: u16,
     refused: u16,
-    /// Owners that another node stands in for.
+    /// Bit set of the owners for which a fallback node has stored a hint.
     kept: u16,
-    /// Stand-ins that may still take an owner's place.
+    /// The number of fallback nodes that may still store a hint.
     spare: u8,
     spread: Spread,
-    /// While a partition moves: the owners of each of its two tables, one bit each. Both zero: there is one table.
+    /// The old and the new owners of a moving partition, as bit sets. Both are zero if the partition does not move.
     tables: [u16; 2],
 }
 
 impl Tally {
-    /// A tally of `owners` of whom `needed` must do it.
+    /// Creates a tally for `owners` owners, of which `needed` must acknowledge.
     #[must_use]
     pub fn new(owners: usize, needed: u8) -> Self {
-        assert!(owners <= OWNERS_MAX, "a ring is never wider than {OWNERS_MAX}");
+        assert!(owners <= OWNERS_MAX, "a key has at most {OWNERS_MAX} owners");
         let spread = Spread::default();
         Self {
             owners: owners as u8,
@@ -79,32 +82,33 @@ impl Tally {
         }
     }
 
-    /// The same where owners belong to two tables, one bit each: so many of *each* must do it. One quorum over all of
-    /// them together could lie in the one table alone, and readers of the other one would miss it.
+    /// Requires a separate quorum in each of two owner sets, given as bit sets (a joint quorum). A single quorum over
+    /// their union could fall entirely in one set, and reads from the other set would miss the write.
     #[must_use]
     pub fn tables(self, tables: [u16; 2], needed: [u8; 2]) -> Self {
         Self { tables, needed, ..self }
     }
 
-    /// The same, and so far apart.
+    /// Sets the zone requirement.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         Self { spread, ..self }
     }
 
-    /// So many other nodes may still stand in for owners.
+    /// Sets the number of fallback nodes that may still store a hint.
     pub fn spare(&mut self, nodes: usize) {
         self.spare = nodes.min(OWNERS_MAX) as u8;
     }
 
-    /// This owner did it. Saying so twice counts once; an ack after a refusal counts.
+    /// Records an owner's acknowledgement. A duplicate counts once, and an acknowledgement overrides an earlier
+    /// refusal.
     pub fn ack(&mut self, owner: usize) {
         debug_assert!(owner < usize::from(self.owners));
         self.acked |= 1 << owner;
         self.refused &= !(1 << owner);
     }
 
-    /// Another node, of that zone, did it in this owner's place.
+    /// Records that a fallback node in `zone` has stored a hint for `owner`.
     pub fn keep(&mut self, owner: usize, zone: u8) {
         debug_assert!(owner < usize::from(self.owners) && zone < Spread::ZONES_MAX);
         self.kept |= 1 << owner;
@@ -113,67 +117,66 @@ impl Tally {
         }
     }
 
-    /// This owner refused. An ack of the same owner stands.
+    /// Records an owner's refusal, unless that owner has already acknowledged.
     pub fn refuse(&mut self, owner: usize) {
         debug_assert!(owner < usize::from(self.owners));
         self.refused |= (1 << owner) & !self.acked;
     }
 
-    /// True when this owner has answered either way.
+    /// Whether the owner has acknowledged or refused.
     #[must_use]
     pub fn answered(&self, owner: usize) -> bool {
         (self.acked | self.refused) & (1 << owner) != 0
     }
 
-    /// True when this owner certainly did it.
     #[must_use]
     pub fn acked(&self, owner: usize) -> bool {
         self.acked & (1 << owner) != 0
     }
 
-    /// True when another node certainly did it in this owner's place.
+    /// Whether a fallback node has stored a hint for the owner.
     #[must_use]
     pub fn kept(&self, owner: usize) -> bool {
         self.kept & (1 << owner) != 0
     }
 
-    /// Owners that certainly did it.
+    /// The number of owners that have acknowledged.
     #[must_use]
     pub fn acks(&self) -> u8 {
         self.acked.count_ones() as u8
     }
 
-    /// Whether this many replicas of each table did it themselves. Stand-ins do not count.
+    /// Whether `needed` owners of each owner set have acknowledged. Fallback nodes and zones are ignored.
     #[must_use]
     pub fn acked_by(&self, needed: [u8; 2]) -> bool {
         Self { needed, ..*self }.suffices(self.acked, &Spread::default())
     }
 
-    /// Owners that have not done it, and that another node certainly stands in for.
+    /// The number of owners that have not acknowledged, but for which a fallback node has stored a hint.
     #[must_use]
     pub fn hints(&self) -> u8 {
         (self.kept & !self.acked).count_ones() as u8
     }
 
-    /// Nodes that must do it: of one table; of the other one, if there is one, so many are enough as well.
+    /// The size of the quorum. While the partition moves, this is the larger of the two quorums.
     #[must_use]
     pub fn needed(&self) -> u8 {
         self.each_table().map(|(_, needed)| needed).max().unwrap_or(0)
     }
 
-    /// All owners.
+    /// The number of owners.
     #[must_use]
     pub fn owners(&self) -> u8 {
         self.owners
     }
 
-    /// Whether these seats, given that they are taken or will be, are enough.
+    /// Whether acknowledgements for the bit set `slots` would satisfy the quorum and the zone requirement.
     #[must_use]
     pub fn suffices(&self, seats: u16, spread: &Spread) -> bool {
         self.each_table().all(|table| self.suffices_in(table, seats, spread))
     }
 
-    /// The tables in force: their owners, and how many of those must do it.
+    /// The one or two owner sets in effect, each as a bit set with its quorum size.
     fn each_table(&self) -> impl Iterator<Item = (u16, u8)> + use<> {
         let all = if self.tables == [0; 2] { [u16::MAX, 0] } else { self.tables };
         all.into_iter().zip(self.needed).filter(|(table, _)| *table != 0)
@@ -186,20 +189,20 @@ impl Tally {
         seats.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// In how many tables that lack some this owner is.
+    /// The number of owner sets that contain `owner` and whose quorum `slots` does not satisfy.
     #[must_use]
     pub fn lacking(&self, owner: usize, seats: u16, spread: &Spread) -> usize {
         let lacks = |table: &(u16, u8)| table.0 & 1 << owner != 0 && !self.suffices_in(*table, seats, spread);
         self.each_table().filter(lacks).count()
     }
 
-    /// What it amounts to.
+    /// Whether the quorum is reached, can still be reached, or has failed.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let taken = self.acked | self.kept;
         let hopeless = self.refused & !taken;
         let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
-        // Zones of stand-ins that are not known yet may be any.
+        // A spare fallback node may be in any zone, so ignore the zone requirement while one is left.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
         let reachable = |(table, needed): (u16, u8)| {
             let spare = ((hopeless & table).count_ones() as u8).min(self.spare);
@@ -221,9 +224,9 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Against a naive list of answers.
+        /// Compares the tally with a plain list of answers as the model.
         #[test]
-        fn the_verdict_is_the_naive_one(
+        fn the_verdict_matches_a_naive_count(
             owners in 1usize..=7,
             needed in 1u8..=7,
             answers in prop::collection::vec((0usize..7, any::<bool>()), 0..20),
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_and_its_stand_in_count_once() {
+    fn an_owner_and_its_fallback_count_once() {
         let mut tally = Tally::new(3, 2);
         tally.spare(2);
         tally.keep(1, 16);
@@ -265,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_lost_only_when_stand_ins_are_used_up() {
+    fn a_quorum_fails_only_when_no_fallback_is_left() {
         let mut tally = Tally::new(3, 2);
         tally.spare(1);
         tally.refuse(0);
@@ -276,13 +279,13 @@ mod tests {
     }
 
     #[test]
-    fn those_who_did_it_must_be_as_far_apart_as_was_asked() {
+    fn acknowledgements_must_come_from_the_required_number_of_zones() {
         let mut zones = [0; OWNERS_MAX];
         zones[2] = 2;
         let mut tally = Tally::new(3, 2).spread(Spread { zones_min: 2, zones });
         tally.ack(0);
         tally.ack(1);
-        assert_eq!(tally.verdict(), Verdict::Pending, "both lie in one zone");
+        assert_eq!(tally.verdict(), Verdict::Pending, "both owners are in one zone");
         let mut lost = tally;
         lost.refuse(2);
         assert_eq!(lost.verdict(), Verdict::Lost, "no other zone is left");
@@ -291,13 +294,13 @@ mod tests {
     }
 
     proptest! {
-        /// Two tables are won when each of them alone would be, and lost when one of them is.
+        /// A joint quorum is reached when both of its quorums are reached, and fails when either fails.
         #[test]
-        fn two_tables_are_two_quorums(
+        fn a_joint_quorum_behaves_as_two_separate_quorums(
             needed in [1u8..=3, 1u8..=3],
             answers in prop::collection::vec((0usize..5, any::<bool>()), 0..12),
         ) {
-            // The owners 0, 1, 2 and 1, 3, 4.
+            // The old owners are 0, 1, 2, and the new owners are 1, 3, 4.
             let tables = [0b0_0111u16, 0b1_1010];
             let mut both = Tally::new(5, 0).tables(tables, needed);
             let mut alone = needed.map(|needed| Tally::new(3, needed));

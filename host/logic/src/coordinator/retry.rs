@@ -1,4 +1,4 @@
-//! The request ids that a coordinator remembers, so that a write sent again is answered and not applied again.
+//! Deduplicates retried writes by request id, so that a retry gets the original reply and is not applied again.
 
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
@@ -8,35 +8,34 @@ use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// What a data type said is not repeated when it is longer than this: thousands of ids are remembered.
+/// Maximum size of a data type's reply in the cache. Longer replies are dropped, because the cache has thousands of
+/// entries.
 const SAID_BYTES_MAX: usize = 1 << 10;
 
-/// Chosen by the client, or derived from one: see [`item_id`].
+/// The idempotency key of a write. The client chooses it, or [`item_id`] derives it for an item of a batch.
 pub type RequestId = u128;
 
-/// The id of item `item` of the batch `batch`: far from every id that a client that counts would choose next.
+/// Derives the request id of a batch item. It is a hash, so it does not collide with a client's sequential ids.
 #[must_use]
 pub fn item_id(batch: RequestId, item: u32) -> RequestId {
     xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1)
 }
 
-/// The name under which a write went out: a retry goes out under the same one.
+/// The identity of a write's version. A retry reuses it, so that both attempts write the same version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Name {
-    /// The version's dot; its counter is zero where it never had one.
+    /// The version's dot. The counter is zero if no dot was allocated.
     pub dot: Dot,
-    /// Its clock.
     pub written: Hlc,
-    /// Its epoch.
     pub epoch: Epoch,
-    /// When it expires: a retry does not move that.
+    /// The expiry in Unix milliseconds. A retry does not extend it.
     pub expires_ms: u64,
-    /// A majority of the replicas stored it with this clock: a retry does not move that either.
+    /// Whether the timestamp is final, because a majority of the owners stored the write. A retry must then keep it.
     pub ordered: bool,
 }
 
 impl Name {
-    /// The name of a version.
+    /// The identity of `version`, with a timestamp that is not final yet.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
@@ -48,26 +47,26 @@ impl Name {
 enum Outcome {
     UnderWay,
     Done(Reply),
-    /// It ended without an answer from a quorum: the version may be somewhere.
+    /// The write ended without a quorum. Some owners may have stored the version.
     Unknown(Name),
 }
 
-/// What a coordinator does with a write that carries a request id.
+/// The result of looking up a write's request id, which determines how the coordinator proceeds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// Never seen: apply it.
+    /// The id is unknown. Apply the write.
     New,
-    /// Seen, outcome unknown: apply it under the old name.
+    /// An earlier attempt has an unknown outcome. Apply the write with that attempt's identity.
     Again(Name),
-    /// Seen and done: this was the reply.
+    /// An earlier attempt succeeded. Return its reply.
     Done(Reply),
-    /// Seen and still being worked on.
+    /// An earlier attempt is still running.
     UnderWay,
-    /// Seen with another key or value.
+    /// The id was used for a write with another key or value.
     Different,
 }
 
-/// The memory, bounded: the oldest ids are forgotten first.
+/// A bounded cache of the outcomes of recent writes, by request id. The oldest ids are evicted first.
 #[derive(Debug)]
 pub struct Memory {
     max: usize,
@@ -75,7 +74,7 @@ pub struct Memory {
     order: VecDeque<RequestId>,
 }
 
-/// Tells two writes under one request id apart.
+/// Hashes a write's key and value, to detect a request id that is reused for a different write.
 #[must_use]
 pub fn fingerprint(key: &Key, value: Option<&Bytes>) -> u64 {
     let seed = value.map_or(1, |v| xxh3_64(v));
@@ -84,13 +83,13 @@ pub fn fingerprint(key: &Key, value: Option<&Bytes>) -> u64 {
 }
 
 impl Memory {
-    /// Remembers at most `max` ids, and one at least.
+    /// Creates a cache for up to `max` ids. The capacity is at least one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// Looks a write up and, unless it is done or under way, remembers that it is under way now.
+    /// Looks up a write. If the write must be applied, marks its id as in progress.
     pub fn begin(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
@@ -113,7 +112,8 @@ impl Memory {
         }
     }
 
-    /// The same for a retry that may be applied: see `node::recall`.
+    /// Marks the retry of a data type operation as in progress, regardless of earlier attempts. The caller must have
+    /// checked the owners' receipts: see `node::requests::dedup`.
     pub fn resume(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
@@ -125,7 +125,7 @@ impl Memory {
         }
     }
 
-    /// Whether this node knows how an operation on a data type ended: it was acknowledged, or has a name.
+    /// Whether the cache shows that a data type operation was applied: it succeeded, or it was allocated a dot.
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
@@ -135,13 +135,13 @@ impl Memory {
         }
     }
 
-    /// Whether this id is remembered.
     #[must_use]
     pub fn knows(&self, request: RequestId) -> bool {
         self.known.contains_key(&request)
     }
 
-    /// Remembers how a write ended: a good reply is repeated, after anything else a retry runs under the same name.
+    /// Records the outcome of a write. After a success, a retry gets the same reply. After an error, a retry reuses
+    /// `identity`.
     pub fn end(&mut self, request: RequestId, name: Name, reply: &Reply) {
         let Some((_, outcome)) = self.known.get_mut(&request) else { return };
         *outcome = match reply.clone() {
@@ -155,8 +155,8 @@ impl Memory {
     }
 }
 
-/// Which opening of which owner has an operation on a data type: done twice it would count twice, so a node that is no
-/// owner hands it to nobody else when it comes again. Bounded: the oldest ids are forgotten first.
+/// Records the owner and incarnation to which this node forwarded each data type operation. A retry must not go to
+/// another owner, which would apply the operation twice. The oldest ids are evicted first.
 #[derive(Debug)]
 pub struct Handed {
     max: usize,
@@ -165,26 +165,26 @@ pub struct Handed {
 }
 
 impl Handed {
-    /// Remembers at most `max` ids, and one at least.
+    /// Creates a table for up to `max` ids. The capacity is at least one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// To whom it was handed.
+    /// The owner and incarnation to which the request was forwarded.
     #[must_use]
     pub fn to(&self, request: RequestId) -> Option<(NodeId, Incarnation)> {
         self.known.get(&request).copied()
     }
 
-    /// Nobody did anything.
+    /// Removes a request that no owner has applied.
     pub fn forget(&mut self, request: RequestId) {
         if self.known.remove(&request).is_some() {
             self.order.retain(|known| *known != request);
         }
     }
 
-    /// It is handed to this owner; those that had it before have done nothing.
+    /// Records that the request was forwarded to `to`. No owner that got the request earlier may have applied it.
     pub fn hand(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
         if self.known.insert(request, to).is_none() {
             self.order.push_back(request);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_done_write_is_answered_and_not_applied_again() {
+    fn a_retry_of_a_completed_write_gets_the_cached_reply() {
         let mut memory = Memory::new(10);
         assert_eq!(memory.begin(KEY, 1), Seen::New);
         assert_eq!(memory.begin(KEY, 1), Seen::UnderWay);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn long_replies_are_not_kept() {
+    fn long_replies_are_not_cached() {
         let mut memory = Memory::new(10);
         let applied = |reply| Ok(Answer::Applied { written: Hlc(1), acks: 2, hints: 0, reply });
         for (id, bytes, kept) in [(1, SAID_BYTES_MAX, true), (2, SAID_BYTES_MAX + 1, false)] {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_tried_again_under_the_same_name() {
+    fn a_retry_after_an_unknown_outcome_reuses_the_identity() {
         let mut memory = Memory::new(10);
         memory.begin(KEY, 1);
         memory.end(KEY, name(5), &Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }));
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_ids_are_forgotten_first() {
+    fn the_oldest_ids_are_evicted_first() {
         let mut memory = Memory::new(2);
         for id in 0..3 {
             memory.begin(id, 1);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_owner_that_was_handed_something_is_known_until_there_are_too_many() {
+    fn the_latest_owner_of_a_forwarded_operation_is_kept_until_eviction() {
         let (mut handed, to) = (Handed::new(2), |node| (NodeId(node), Incarnation(1)));
         handed.hand(1, to(1));
         handed.hand(1, to(2));

@@ -11,7 +11,7 @@ use crate::protocol::watch::{Cursor, Poll, Polled};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// The most pages that one watch reads at the same time.
+/// Maximum number of pages that one watch reads at the same time.
 const READS_MAX: usize = 8;
 /// A token grows with the number of partitions, so a watch of several partitions sends one only this often.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
@@ -28,7 +28,7 @@ pub struct Notice {
     pub changes: Vec<Listed>,
     /// The client must discard its keys of this partition, because all existing keys follow.
     pub reset: bool,
-    /// Every partition follows an owner, and the client has all existing keys that it asked for.
+    /// Whether every partition follows an owner, and the client has all existing keys that it requested.
     pub live: bool,
     /// The message carries a resume token: the cursors of [`Subscription::polls`] at this moment.
     pub has_token: bool,
@@ -44,7 +44,8 @@ pub struct Subscription {
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// When the changes since the last token get a token, and the poll of the last of those changes.
+    /// When a token is due for the changes sent since the last token, and the index of the poll that returned the
+    /// latest change.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -82,7 +83,7 @@ impl Subscription {
         Some(index)
     }
 
-    /// Takes the answer to a poll, and returns the message for the client, if there is one.
+    /// Handles the answer to a poll, and returns the message for the client, if there is one.
     ///
     /// If the partition's new poll [waits](Poll::waits), the caller must send it at once. Otherwise
     /// [`Self::next_read`] returns it later.
@@ -101,7 +102,7 @@ impl Subscription {
         }
         let was_live = self.live;
         self.live = poll.cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
-        // After a reset or a change of the owner, an earlier token would lead back to a state that the client has left.
+        // After a reset or a change of owner, an older token would resume from a state that the client no longer has.
         let needs_token =
             reset || changed_owner || self.live != was_live || now_us >= self.last_token_us + TOKEN_PERIOD_US;
         if changes.is_empty() && !needs_token {
@@ -110,7 +111,7 @@ impl Subscription {
         Some(Notice { changes, reset, ..self.notice(now_us, index, needs_token || self.polls.len() == 1) })
     }
 
-    /// When [`Self::tick`] has a message for the client.
+    /// The time at which [`Self::tick`] will have a message for the client.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonoUs> {
         self.token_due.map(|(at_us, _)| at_us)
@@ -147,7 +148,7 @@ mod tests {
         Subscription::new((0..partitions).map(poll).collect(), 0)
     }
 
-    /// An answer of this owner, after which the partition waits.
+    /// An answer from `owner` with no more changes to read.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };
@@ -155,7 +156,7 @@ mod tests {
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
     }
 
-    /// A watch of two partitions that both follow node 1, and whose last token is of time zero.
+    /// A watch of two partitions that both follow node 1. Its last token was sent at time zero.
     fn live_watch() -> Subscription {
         let mut watch = watch(2);
         assert_eq!([watch.next_read(), watch.next_read(), watch.next_read()], [Some(0), Some(1), None]);

@@ -1,4 +1,4 @@
-//! Which owners a read asks, what it answers, and which owners it repairs.
+//! Tests of the read state machine: which owners it queries, what it returns, and which owners it repairs.
 
 use super::*;
 use crate::testing::{CARTS, LWW, Rules, formed, key, version};
@@ -31,7 +31,7 @@ fn refuses(op: &mut ReadOp, node: NodeId) -> Next {
     hear(op, node, ReadOutcome::Refused(Refused::Busy))
 }
 
-/// The stamp that the reader gets.
+/// The timestamp of the version that the read returns.
 fn sees(next: Next) -> u64 {
     match next {
         Next::Done(Ok(Answer::Found { versions, context: None, .. })) => versions[0].written.0,
@@ -40,16 +40,16 @@ fn sees(next: Next) -> u64 {
 }
 
 #[test]
-fn one_record_and_digests_that_equal_it_are_a_quorum() {
+fn one_record_and_matching_digests_form_a_quorum() {
     let mut op = op(2);
     let asked: Vec<_> = op.unanswered().collect();
-    assert_eq!(asked, [(ME, Want::Record), (N2, Want::Digest)], "no more than are needed");
-    assert_eq!(digest(&mut op, N2, 5), Next::Wait, "a digest alone shows nothing to a reader");
+    assert_eq!(asked, [(ME, Want::Record), (N2, Want::Digest)], "only R owners are queried");
+    assert_eq!(digest(&mut op, N2, 5), Next::Wait, "a digest alone can't answer a read");
     assert_eq!(sees(holds(&mut op, ME, 5)), 5);
 }
 
 #[test]
-fn with_r_1_others_are_asked_only_when_the_first_can_not() {
+fn with_r_1_another_owner_is_queried_only_if_the_first_refuses() {
     let mut op = op(1);
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(ME, Want::Record)]);
     assert_eq!(refuses(&mut op, ME), Next::Ask(vec![(N2, Want::Record)]));
@@ -57,27 +57,27 @@ fn with_r_1_others_are_asked_only_when_the_first_can_not() {
 }
 
 #[test]
-fn a_digest_that_differs_is_looked_at_and_the_later_version_wins() {
+fn a_digest_mismatch_fetches_the_record_and_the_later_version_wins() {
     let mut op = op(2);
     assert_eq!(holds(&mut op, ME, 5), Next::Wait);
     assert_eq!(digest(&mut op, N2, 6), Next::Ask(vec![(N2, Want::Record)]));
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(N2, Want::Record)]);
-    assert_eq!(digest(&mut op, N2, 6), Next::Wait, "asked already");
+    assert_eq!(digest(&mut op, N2, 6), Next::Wait, "the record was already requested");
     assert_eq!(sees(holds(&mut op, N2, 6)), 6);
 }
 
 #[test]
-fn owners_that_agree_with_what_is_held_need_not_be_waited_for() {
+fn a_read_completes_as_soon_as_r_owners_agree() {
     let mut op = op(2);
     assert_eq!(op.hedge(), Next::Ask(vec![(N3, Want::Record)]));
-    assert_eq!(op.hedge(), Next::Wait, "everybody was asked");
+    assert_eq!(op.hedge(), Next::Wait, "all owners were already queried");
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 6);
     assert_eq!(sees(digest(&mut op, N3, 5)), 5, "two of three agree, whatever the third has");
 }
 
 #[test]
-fn where_a_record_is_late_another_owner_gives_one() {
+fn a_hedge_requests_the_record_from_another_owner() {
     let mut op = op(2);
     let asks = vec![(N2, Want::Record), (N3, Want::Digest)];
     assert_eq!((digest(&mut op, N2, 5), op.hedge()), (Next::Wait, Next::Ask(asks)));
@@ -86,7 +86,7 @@ fn where_a_record_is_late_another_owner_gives_one() {
 }
 
 #[test]
-fn without_the_first_owner_the_others_make_the_quorum() {
+fn the_other_owners_form_the_quorum_if_the_first_is_lost() {
     let mut op = op(2);
     digest(&mut op, N2, 6);
     assert_eq!(op.lost(ME), Next::Ask(vec![(N2, Want::Record), (N3, Want::Digest)]));
@@ -95,17 +95,17 @@ fn without_the_first_owner_the_others_make_the_quorum() {
 }
 
 #[test]
-fn a_quorum_that_refused_is_lost_with_its_reason() {
+fn a_read_fails_with_the_reason_if_too_many_owners_refuse() {
     let mut op = op(2);
     assert_eq!(refuses(&mut op, N2), Next::Ask(vec![(N3, Want::Digest)]));
-    let Next::Done(Err(error)) = refuses(&mut op, N3) else { panic!("one of three can't make two") };
+    let Next::Done(Err(error)) = refuses(&mut op, N3) else { panic!("R=2 must fail after two refusals") };
     let expected =
         OpError::QuorumLost { write: false, acks: 0, needed: 2, owners: 3, hints: 0, refused: "it is busy".into() };
     assert_eq!(error, expected);
 }
 
 #[test]
-fn who_refused_may_still_answer() {
+fn an_answer_after_a_refusal_counts() {
     let mut op = op(3);
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 5);
@@ -114,7 +114,7 @@ fn who_refused_may_still_answer() {
 }
 
 #[test]
-fn a_read_of_a_session_asks_more_owners_until_one_has_what_the_session_saw() {
+fn a_session_read_queries_more_owners_until_one_is_recent_enough() {
     assert_eq!(sees(holds(&mut op(1).at_least(Hlc(6)), ME, 6)), 6);
     let mut op = op(1).at_least(Hlc(6));
     assert_eq!(holds(&mut op, ME, 5), Next::Ask(vec![(N2, Want::Digest), (N3, Want::Digest)]));
@@ -124,13 +124,13 @@ fn a_read_of_a_session_asks_more_owners_until_one_has_what_the_session_saw() {
 }
 
 #[test]
-fn strangers_count_for_nothing() {
+fn answers_from_non_owners_are_ignored() {
     let mut op = op(1);
     assert_eq!(holds(&mut op, NodeId(9), 5), Next::Wait);
 }
 
 #[test]
-fn expired_and_deleted_versions_are_not_shown() {
+fn expired_and_deleted_versions_are_not_returned() {
     let mut op = op(1);
     let mut expiring = version(1, 1, Hlc(5), Some("v"));
     expiring.expires_ms = 1_000;
@@ -159,7 +159,7 @@ fn owners_that_agree_need_no_repair() {
 }
 
 #[test]
-fn stale_and_absent_owners_get_what_they_lack_once() {
+fn stale_and_absent_replicas_are_repaired_once() {
     let mut op = op(3);
     hear(&mut op, ME, ReadOutcome::Record(Record::default()));
     holds(&mut op, N2, 6);
@@ -169,20 +169,21 @@ fn stale_and_absent_owners_get_what_they_lack_once() {
 }
 
 #[test]
-fn a_late_answer_that_is_ahead_mends_those_who_made_the_quorum() {
+fn a_newer_late_answer_repairs_the_owners_of_the_quorum() {
     let mut op = op(2);
     op.hedge();
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 6);
     holds(&mut op, N3, 5);
-    assert_eq!(mends(&mut op), [], "what the second holds is on its way");
+    assert_eq!(mends(&mut op), [], "the record of node 2 is still in flight");
     op.late(N2, ReadOutcome::Record(record(6)));
     assert_eq!(mends(&mut op), [(ME, false, vec![6]), (N3, false, vec![6])]);
 }
 
-/// Otherwise the owner that lacks two might get one of them, and lose to it what the other one stands for.
+/// An owner that lacks two versions might receive only one. With the superseded dots, it would then delete the
+/// predecessor of the other version.
 #[test]
-fn the_past_goes_with_the_last_version_that_is_missing() {
+fn superseded_dots_are_sent_with_the_last_missing_version() {
     let mut op = ReadOp::new(key("k"), [ME, N2, N3], 3, formed(1, (1, 1, 1)).keyspaces[&CARTS].policy());
     let old = version(1, 5, Hlc(5), Some("old"));
     let (one, two) = (version(2, 6, Hlc(6), Some("one")), version(3, 7, Hlc(7), Some("two")));
@@ -200,7 +201,7 @@ fn the_past_goes_with_the_last_version_that_is_missing() {
 }
 
 #[test]
-fn a_tombstone_and_an_expired_version_are_mended_as_they_are() {
+fn tombstones_and_expired_versions_are_repaired_unchanged() {
     let mut op = op(2);
     let mut expired = version(1, 1, Hlc(5), Some("v"));
     expired.expires_ms = 1;

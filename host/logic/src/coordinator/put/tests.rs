@@ -1,4 +1,4 @@
-//! Claims about one write, answer by answer.
+//! Tests of the write state machine, which feed it one answer at a time.
 
 use super::*;
 use crate::model::id::{Dot, KeyspaceId};
@@ -27,7 +27,7 @@ fn seated(seats: Seats) -> WriteOp {
 }
 
 #[test]
-fn w_distinct_owners_make_the_ack() {
+fn a_write_succeeds_when_w_distinct_owners_acknowledge() {
     let mut op = op(2);
     assert_eq!(op.answered(NodeId(1), &WriteOutcome::Held), Next::Wait);
     assert_eq!(op.answered(NodeId(1), &WriteOutcome::Held), Next::Wait);
@@ -37,7 +37,7 @@ fn w_distinct_owners_make_the_ack() {
 }
 
 #[test]
-fn a_later_stamp_is_no_ack() {
+fn a_stale_timestamp_is_not_an_acknowledgement() {
     let mut op = op(2);
     op.answered(NodeId(1), &WriteOutcome::Held);
     let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
@@ -48,24 +48,24 @@ fn a_later_stamp_is_no_ack() {
 }
 
 #[test]
-fn a_lost_quorum_says_who_holds_it_and_why_not_more() {
+fn a_failed_write_reports_its_acknowledgements_and_refusals() {
     let mut op = op(3);
     op.answered(NodeId(1), &WriteOutcome::Held);
     let Next::Done(Err(error)) = op.answered(NodeId(2), &WriteOutcome::Refused(Refused::DiskFull)) else {
-        panic!("two of three can't make three");
+        panic!("W=3 must fail after one refusal");
     };
     let text = error.to_string();
     assert!(text.contains("1 of 3 owners stored") && text.contains("disk is full"), "{text}");
 }
 
 #[test]
-fn too_many_siblings_say_how_they_become_one() {
+fn the_error_for_too_many_siblings_explains_how_to_resolve_them() {
     for (causal, way) in [(true, "with the context of that answer"), (false, "mks plugin alter NAME --release")] {
         let mut op = op(2);
         op.policy.causal = causal;
         let refused = WriteOutcome::Refused(Refused::TooManySiblings);
         op.answered(NodeId(1), &refused);
-        let Next::Done(Err(error)) = op.answered(NodeId(2), &refused) else { panic!("one of three can't make two") };
+        let Next::Done(Err(error)) = op.answered(NodeId(2), &refused) else { panic!("two refusals must fail W=2") };
         assert!(error.to_string().contains(way), "{error}");
     }
 }
@@ -80,20 +80,20 @@ fn away(node: NodeId) -> bool {
 }
 
 #[test]
-fn a_stand_in_is_called_only_for_what_the_quorum_lacks() {
+fn only_as_many_fallbacks_are_chosen_as_the_quorum_needs() {
     let mut op = sloppy();
-    assert_eq!(op.call_stand_ins(|_| true), [], "all owners are there");
+    assert_eq!(op.call_stand_ins(|_| true), [], "all owners are reachable");
     assert_eq!(op.call_stand_ins(away), [(NodeId(4), NodeId(2))]);
-    assert_eq!(op.call_stand_ins(away), [], "it is on its way");
+    assert_eq!(op.call_stand_ins(away), [], "the hint is already in flight");
     assert_eq!(op.unanswered_stand_ins().collect::<Vec<_>>(), [(NodeId(4), NodeId(2))]);
     assert_eq!(op.answered(NodeId(4), &WriteOutcome::Held), Next::Wait);
     let done = op.answered(NodeId(1), &WriteOutcome::Held);
     assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 1, hints: 1, context: None })));
-    assert_eq!(op.owed().collect::<Vec<_>>(), [NodeId(3)], "whoever is stood in for is owed nothing more");
+    assert_eq!(op.owed().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
 }
 
 #[test]
-fn late_and_unwilling_owners_are_stood_in_for_until_nobody_is_left() {
+fn fallbacks_replace_slow_and_refusing_owners_until_none_is_left() {
     let mut op = sloppy();
     op.mark_late();
     op.answered(NodeId(1), &WriteOutcome::Held);
@@ -101,26 +101,26 @@ fn late_and_unwilling_owners_are_stood_in_for_until_nobody_is_left() {
     let full = WriteOutcome::Refused(Refused::HintsFull);
     assert_eq!(op.answered(NodeId(4), &full), Next::Wait);
     assert_eq!(op.call_stand_ins(|_| true), [(NodeId(5), NodeId(2))]);
-    assert_eq!(op.answered(NodeId(5), &full), Next::Wait, "the owners may answer yet");
+    assert_eq!(op.answered(NodeId(5), &full), Next::Wait, "the owners may still answer");
     assert_eq!(op.call_stand_ins(|_| true), []);
     op.answered(NodeId(2), &WriteOutcome::Refused(Refused::Busy));
     let Next::Done(Err(error)) = op.answered(NodeId(3), &WriteOutcome::Refused(Refused::Busy)) else {
-        panic!("nobody is left");
+        panic!("the write must fail when no node is left");
     };
     assert!(error.to_string().contains("its hints for other nodes"), "{error}");
 }
 
 #[test]
-fn the_owner_itself_takes_its_stand_ins_place_and_does_not_count_beside_it() {
+fn an_owner_and_its_fallback_count_as_one_acknowledgement() {
     let mut op = sloppy();
     op.call_stand_ins(away);
     assert_eq!(op.answered(NodeId(4), &WriteOutcome::Held), Next::Wait);
-    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Held), Next::Wait, "one seat");
+    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Held), Next::Wait, "both nodes fill the same slot");
     assert_eq!(op.holders(), 1);
 }
 
 #[test]
-fn a_node_that_was_not_asked_stands_in_for_nobody() {
+fn an_answer_from_a_fallback_that_was_not_chosen_is_ignored() {
     let mut op = sloppy();
     for node in [4, 5, 9] {
         assert_eq!(op.answered(NodeId(node), &WriteOutcome::Held), Next::Wait);
@@ -128,18 +128,18 @@ fn a_node_that_was_not_asked_stands_in_for_nobody() {
     assert_eq!(op.holders(), 0);
 }
 
-/// Owned by 1, 2, 3 so far, and by 1, 2, 4 from now on.
+/// The replicas of a partition that moves from nodes 1, 2, 3 to nodes 1, 2, 4.
 fn moving() -> Seats {
     let (old, next) = ([1, 2, 3].map(NodeId), [1, 2, 4].map(NodeId));
     Seats::of(Tables { read: &old, old: &old, next: Some(&next), r: 2, w: [2; 2] }, None)
 }
 
 #[test]
-fn while_a_partition_moves_each_table_has_its_own_quorum_and_a_node_in_both_counts_in_both() {
+fn a_write_to_a_moving_partition_needs_quorums_of_old_and_new_owners() {
     let held = |op: &mut WriteOp, node| op.answered(NodeId(node), &WriteOutcome::Held);
     let mut op = seated(moving());
     assert_eq!(op.owners, [1, 2, 3, 4].map(NodeId));
-    assert_eq!((held(&mut op, 1), held(&mut op, 3)), (Next::Wait, Next::Wait), "one of the next table");
+    assert_eq!((held(&mut op, 1), held(&mut op, 3)), (Next::Wait, Next::Wait), "only one new owner has it");
     assert!(matches!(held(&mut op, 4), Next::Done(Ok(Answer::Written { acks: 3, .. }))));
     let mut both = seated(moving());
     held(&mut both, 1);
@@ -147,32 +147,32 @@ fn while_a_partition_moves_each_table_has_its_own_quorum_and_a_node_in_both_coun
     let mut lost = seated(moving());
     let full = WriteOutcome::Refused(Refused::DiskFull);
     assert_eq!(lost.answered(NodeId(3), &full), Next::Wait);
-    assert!(matches!(lost.answered(NodeId(2), &full), Next::Done(Err(_))), "the old table has 1 alone");
+    assert!(matches!(lost.answered(NodeId(2), &full), Next::Done(Err(_))), "only one old owner is left");
 }
 
 #[test]
-fn whoever_stands_in_takes_the_seat_that_is_worth_most() {
+fn a_fallback_prefers_an_owner_that_counts_in_both_quorums() {
     let mut op = seated(Seats { stand_ins: vec![(NodeId(7), 16), (NodeId(8), 17)], ..moving() });
     op.answered(NodeId(1), &WriteOutcome::Held);
     let away = |node: NodeId| ![2, 3, 4].contains(&node.0);
-    assert_eq!(op.call_stand_ins(away), [(NodeId(7), NodeId(2))], "its seat is in both tables");
+    assert_eq!(op.call_stand_ins(away), [(NodeId(7), NodeId(2))], "node 2 is an old and a new owner");
 }
 
 #[test]
-fn what_a_majority_stored_keeps_its_timestamp() {
+fn a_write_that_a_majority_stored_keeps_its_timestamp() {
     let mut op = op(3);
     let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
     op.answered(NodeId(1), &WriteOutcome::Held);
     assert!(!op.is_ordered());
     op.answered(NodeId(2), &WriteOutcome::Held);
     assert!(op.is_ordered() && op.name().ordered);
-    assert_eq!(op.answered(NodeId(3), &stale), Next::Merge, "the later write is newer: it stays above");
+    assert_eq!(op.answered(NodeId(3), &stale), Next::Merge, "the newer write must stay the winner");
     let done = op.answered(NodeId(3), &WriteOutcome::Held);
     assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 3, hints: 0, context: None })));
 }
 
 #[test]
-fn an_owner_of_an_earlier_release_can_not_merge_below_a_later_timestamp() {
+fn a_write_gets_a_new_timestamp_if_an_older_release_cannot_merge_it() {
     let mut op = op(3);
     let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
     for node in [1, 2] {
@@ -184,22 +184,22 @@ fn an_owner_of_an_earlier_release_can_not_merge_below_a_later_timestamp() {
 }
 
 #[test]
-fn a_timestamp_is_final_when_no_earlier_write_can_have_been_missed() {
+fn a_timestamp_is_final_when_its_owners_overlap_every_write_quorum() {
     let owners = [1, 2, 3].map(NodeId);
     let ordering = |w| Seats::of(Tables { read: &owners, old: &owners, next: None, r: 2, w: [w; 2] }, Some(3)).ordering;
-    assert_eq!([1, 2, 3].map(|w| ordering(w)[0]), [3, 2, 2], "one replica may hold an acknowledged write alone");
-    // Of two tables it takes a majority of each.
+    assert_eq!([1, 2, 3].map(|w| ordering(w)[0]), [3, 2, 2], "with W=1, any single owner may hold a write");
+    // While the partition moves, a majority of the old owners and a majority of the new owners are needed.
     let mut op = seated(Seats { needed: [3; 2], ..moving() });
     for node in [1, 3] {
         op.answered(NodeId(node), &WriteOutcome::Held);
     }
-    assert!(!op.is_ordered(), "one of the next table");
+    assert!(!op.is_ordered(), "only one new owner has it");
     op.answered(NodeId(4), &WriteOutcome::Held);
     assert!(op.is_ordered());
 }
 
 #[test]
-fn stand_ins_make_no_timestamp_final() {
+fn fallbacks_do_not_make_a_timestamp_final() {
     let mut op = seated(Seats { needed: [3; 2], stand_ins: vec![(NodeId(4), 16), (NodeId(5), 17)], ..three() });
     op.call_stand_ins(away);
     for node in [1, 4, 5] {
