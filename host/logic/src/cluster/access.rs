@@ -13,7 +13,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// The built-in user that the cluster key authenticates. It has all rights.
+/// The built-in user that the cluster key authenticates. This user has all rights.
 pub const ROOT: &str = "root";
 /// The built-in role with all rights, and the first user of a cluster that starts with users.
 pub const ADMIN: &str = "admin";
@@ -33,15 +33,14 @@ pub enum Mode {
 /// The part of the cluster's state that decides about access.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Access {
-    /// Whether nodes enforce it.
     pub mode: Mode,
-    /// The number of changes so far. They do not advance the epoch.
+    /// Number of access changes so far. These changes do not advance the epoch.
     pub revision: u64,
-    /// By name.
+    /// Users by name.
     pub users: BTreeMap<String, User>,
     /// The grants of each role, without [`ADMIN`].
     pub roles: BTreeMap<String, BTreeSet<Grant>>,
-    /// By random id.
+    /// API tokens by their random id.
     pub tokens: BTreeMap<u64, ApiToken>,
     /// Ids of public keys whose certificates are revoked.
     pub revoked: BTreeSet<u128>,
@@ -54,11 +53,11 @@ pub struct User {
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
-    /// Names of its roles.
+    /// Names of the user's roles.
     pub roles: BTreeSet<String>,
     /// No credential of a disabled user is valid.
     pub disabled: bool,
-    /// What each node lets it do.
+    /// The user's rate limits on each node.
     pub limits: RateLimits,
 }
 
@@ -76,34 +75,33 @@ pub struct RateLimits {
 pub struct ApiToken {
     /// The token never has more rights than this user.
     pub user: String,
-    /// BLAKE3 of its secret.
+    /// BLAKE3 hash of the token's secret.
     pub hash: [u8; 32],
     /// If present, the token has only the rights that these roles grant as well.
     pub roles: Option<BTreeSet<String>>,
-    /// Unix milliseconds.
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
 }
 
 /// What a client has proven.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Credential {
-    /// It has the cluster key.
+    /// The client has the cluster key.
     Root,
-    /// It has the private key of a user's certificate.
+    /// The client has the private key of a user's certificate.
     Certificate {
         /// The name in the certificate.
         user: String,
         /// The id of the public key.
         key: u128,
     },
-    /// It knew the password of a user.
+    /// The client has logged in with a user's password.
     Login {
-        /// The name of the user.
         user: String,
-        /// [`User::version`] at that time.
+        /// The [`User::version`] at the time of the login.
         version: u64,
     },
-    /// It has the secret of the API token with this id.
+    /// The client has the secret of the API token with this id.
     Token(u64),
 }
 
@@ -117,7 +115,7 @@ pub struct Rights<'a> {
 }
 
 impl Access {
-    /// The rights of a credential. `None`: it is revoked, or its user is disabled or does not exist.
+    /// The rights of a credential. `None` if the credential is revoked, or its user is disabled or does not exist.
     #[must_use]
     pub fn rights(&self, credential: &Credential) -> Option<Rights<'_>> {
         let (user, token_roles) = match credential {

@@ -1,4 +1,4 @@
-//! How a cluster is born, and how nodes join its roster or come back to it.
+//! Bootstraps the cluster, and admits nodes that join or restart.
 
 use super::names::check_name;
 use super::{
@@ -12,23 +12,23 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// What a data directory knows of the processes that opened it.
+/// The boot ids that a data directory has stored, which reveal an old copy of the directory.
 ///
-/// The log lets a process in only if its directory knows of the one that was let in before, and holds what that one has
-/// said: an old copy does not, and would bring back what was overwritten and deleted since.
+/// The epoch log admits a process only if its directory has the boot id that was admitted last, and is as recent as
+/// that process reported. An old copy would bring back values that were overwritten or deleted since.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Openings {
-    /// The last one of which it knows that it was let in.
+    /// The latest boot id whose admission the directory has recorded.
     pub let_in: Option<u128>,
-    /// The epoch that the directory held when the next one began.
+    /// The epoch that the directory had stored when the first process in `since` started.
     pub epoch: Epoch,
-    /// All since, up to the one that asks. Empty: it does not say.
+    /// All boot ids after `admitted`, including that of the process that asks for admission. Empty: skip the check.
     pub since: Vec<u128>,
 }
 
 impl Openings {
-    /// Whether it is the directory of the opening that was let in last, which has `drained` that epoch. That is said
-    /// only when an epoch two later is on the disk.
+    /// Whether the directory is up to date, given the last admitted `boot_id` and the last epoch that it reported as
+    /// `drained`. A node reports an epoch as drained only after it has stored the epoch two later.
     fn follow(&self, opening: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&opening) || self.let_in == Some(opening) && holds
@@ -121,7 +121,7 @@ impl State {
         let granted = member.incarnation;
         member.standing = known.standing;
         if !forming {
-            // What the cluster agreed on is changed by a wish, not by one node's config.
+            // Once the cluster is formed, only a `ChangeRequest` changes zone and weight. The node's config does not.
             (member.zone, member.weight) = (core::mem::take(&mut known.zone), known.weight);
         }
         *known = member;
@@ -129,14 +129,14 @@ impl State {
         Ok(Applied::Opened(granted))
     }
 
-    /// Other members that have one of these addresses, each with the first one.
+    /// The other members that have one of these addresses, each with the first address in common.
     #[must_use]
     pub fn sharing<'a>(&self, node: NodeId, addresses: &'a Addresses) -> Vec<(NodeId, &'a str)> {
         let others = self.members.iter().filter(|(other, _)| **other != node);
         others.filter_map(|(other, there)| Some((*other, addresses.shared_with(&there.addresses)?))).collect()
     }
 
-    /// Where these members listen is not known until they come back.
+    /// Clears the addresses of these members. Each of them reports new addresses when it is admitted again.
     fn forget_addresses(&mut self, moved: &[NodeId]) {
         for node in moved {
             if let Some(member) = self.members.get_mut(node) {

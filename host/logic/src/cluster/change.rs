@@ -1,13 +1,15 @@
-//! How the members and the table change: what is wanted, the one change that is under way, and how it ends.
+//! Membership changes: operators' requests, the one change that is in progress, and its end.
 //!
-//! What operators ask for ([`Wish`]) is taken at once into the roster: it says how the cluster shall be. The ring says
-//! how it is. Where the two differ and no change is under way, the leader solves the next ring and begins a change; so
-//! whatever is asked during a change waits in the roster, is merged with what else is asked, and can't be lost.
+//! A [`ChangeRequest`] updates the member list at once. The member list is the desired state, and the ring is the
+//! actual state. If they differ and no change is running, the leader computes the next ring and begins a change.
+//! Requests during a change accumulate in the member list, so none is lost.
 //!
-//! The life of a change, and why no acknowledged write is missed meanwhile, is in `docs/design/membership.md`. In
-//! short: *moving* (writes need a quorum in both tables; each partition is read from the old table until all who gain
-//! it say that they hold it), *closing* (all that will be cut over is; old owners say that they have seen it), *ended*
-//! (one table).
+//! A change has three steps. `docs/design/membership.md` shows why no read misses an acknowledged write.
+//!
+//! 1. *Moving*: writes need a quorum in both rings. Reads of a partition use the old ring until all its new owners
+//!    report that they have fetched it (the cutover).
+//! 2. *Closing*: no more partitions are cut over. The old owners report that they have applied the last cutover.
+//! 3. *Ended*: only one ring is in force.
 
 use super::{Copies, MEMBERS_MAX, Member, Refusal, Standing, State, check_zone};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
@@ -18,7 +20,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Nodes that left and are remembered, because their ids are never given to others.
+/// Maximum number of former members. The state keeps all of them, because a node id is never reused.
 pub const REMOVED_MAX: usize = 65_536;
 
 /// A membership change that an operator requests.
@@ -26,12 +28,10 @@ pub const REMOVED_MAX: usize = 65_536;
 pub enum Wish {
     /// Gives a joining member its share of the data. Also cancels a leave that has not ended.
     Accept {
-        /// The member.
         node: NodeId,
     },
     /// Lets a member transfer its data to other nodes, and leave.
     Leave {
-        /// The member.
         node: NodeId,
         /// The member is lost: the cluster does not wait for its data. The operator has made sure of it.
         dead: bool,
@@ -47,67 +47,66 @@ pub enum Wish {
     },
     /// Changes a member's share of the data.
     Weight {
-        /// The member.
         node: NodeId,
-        /// See [`Member::weight`].
+        /// Relative share of the data, from 1 to [`WEIGHT_MAX`].
         weight: u32,
     },
     /// Changes a member's failure domain.
     Zone {
-        /// The member.
         node: NodeId,
-        /// See [`Member::zone`].
+        /// Empty: the member is its own zone.
         zone: String,
     },
 }
 
-/// The change of table, or of the number of copies, that is under way.
+/// A running change of the ring, or of the replication settings of keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// Counts the changes of this cluster, from 1.
+    /// Sequence number of the change, from 1.
     pub id: u64,
-    /// The epoch in which it began.
+    /// The epoch in which the change began.
     pub began: Epoch,
-    /// The table as it shall be.
+    /// The ring after the change.
     pub next: Ring,
-    /// Copies that keyspaces shall have: then the ring stays. All others keep theirs.
+    /// The next N, R and W of the keyspaces that this change alters. If there are any, the ring stays the same.
     pub copies: BTreeMap<KeyspaceId, Copies>,
-    /// Who gains each partition and does not hold it yet. A partition that is not here is cut over.
+    /// The owners that still have to fetch each partition. A partition without an entry is cut over.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// How many partitions move.
+    /// Number of partitions that had to be fetched when the change began.
     pub moving: u32,
-    /// Nothing more is cut over; since this epoch, nobody reads as before the last one was.
+    /// The epoch in which cutovers ended. An owner in this epoch refuses reads that were routed before the last
+    /// cutover.
     pub closing: Option<Epoch>,
-    /// Members that are in that epoch or a later one.
+    /// Members that have applied the `closing` epoch, or were declared dead before the change began.
     pub seen: BTreeSet<NodeId>,
 }
 
-/// A node that left.
+/// A former member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removed {
-    /// The name of its data directory: it never comes back.
+    /// Id of the node's data directory, which is never admitted again.
     pub directory: u128,
-    /// Since when.
+    /// The epoch in which the node was removed.
     pub epoch: Epoch,
 }
 
-/// Who owns a partition, for some keyspace, while its table may be changing.
+/// The owners and quorums of a partition in one keyspace. During a change there may be old and next owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tables<'a> {
-    /// Those who are read from.
+    /// The owners that serve reads.
     pub read: &'a [NodeId],
-    /// Writes need a quorum among these, ...
+    /// The owners in the ring in force. A write needs a quorum among them.
     pub old: &'a [NodeId],
-    /// ... and one among these, if there are two tables.
+    /// The owners after the running change, if it affects the partition. A write needs a quorum among them too.
     pub next: Option<&'a [NodeId]>,
-    /// How many of those who are read from must answer.
+    /// The read quorum among `read`.
     pub r: u8,
-    /// How many of the old table must take a write, and how many of the next one.
+    /// The write quorums among `old` and among `next`.
     pub w: [u8; 2],
 }
 
 impl Tables<'_> {
-    /// All owners, those of the old table first.
+    /// The old owners, followed by the next owners that are not among them.
     #[must_use]
     pub fn all(&self) -> Vec<NodeId> {
         let mut all = self.old.to_vec();
@@ -117,20 +116,20 @@ impl Tables<'_> {
 }
 
 impl Change {
-    /// Whether reads of this partition use the next table.
+    /// Whether the partition is cut over, so that reads go to its next owners.
     #[must_use]
     pub fn is_cut(&self, partition: PartitionId) -> bool {
         !self.waits.contains_key(&partition)
     }
 }
 
-/// Whether both are the same nodes, in any order.
+/// Whether `a` and `b` contain the same nodes, in any order.
 pub(super) fn same(a: &[NodeId], b: &[NodeId]) -> bool {
     a.len() == b.len() && a.iter().all(|node| b.contains(node))
 }
 
 impl State {
-    /// Who owns `partition` in any table in force, for a keyspace of `n` owners at most.
+    /// The first `n` owners of `partition` in the current ring and in the next ring, without duplicates.
     #[must_use]
     pub fn all_owners(&self, partition: PartitionId, n: u8) -> Vec<NodeId> {
         let mut all = self.owners(partition, n).to_vec();
@@ -139,16 +138,15 @@ impl State {
         all
     }
 
-    /// Whether `node` owns `partition` in any table in force, for a keyspace of `n` owners at most
-    /// ([`Self::copies_max`]).
+    /// Whether `node` is among the first `n` owners of `partition`, in the current or the next ring. For a keyspace,
+    /// pass [`Self::copies_max`] as `n`.
     #[must_use]
     pub fn holds(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, n));
         self.owners(partition, n).contains(&node) || next.contains(&node)
     }
 
-    /// The least number of owners that a keyspace needs so that `node` holds its records of `partition`, in any table
-    /// in force; `None`: it holds none.
+    /// The smallest N for which `node` owns `partition`, in the current or the next ring. `None` if there is no such N.
     #[must_use]
     pub fn copies_at(&self, node: NodeId, partition: PartitionId) -> Option<u8> {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -157,40 +155,42 @@ impl State {
         places.into_iter().flatten().min().map(|place| place as u8 + 1)
     }
 
-    /// Members that shall own their share.
+    /// Number of members in the state *up*.
     pub(super) fn up(&self) -> usize {
         self.members.values().filter(|member| member.standing == Standing::Up).count()
     }
 
-    /// How wide the next ring is: as the one in force, where there are members for it, or as the copies need that a
-    /// keyspace shall have. It does not widen with the cluster: that would move data of keyspaces that use the first
-    /// positions only.
+    /// Width of the next ring: the current width or the largest requested N, but at most the number of members that are
+    /// up.
+    ///
+    /// The ring does not widen as the cluster grows. That would move data of keyspaces that use only the first
+    /// positions.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
         self.ring.as_ref().map_or(RING_WIDTH_MAX, Ring::width).max(wanted).min(up)
     }
 
-    /// The most owners that a new keyspace may have, now and after everything that is asked for.
+    /// The largest N that a new keyspace can have. It must fit the current ring, and the rings of all pending changes.
     pub(super) fn owners_max(&self, ring: &Ring) -> u8 {
         let next = self.change.as_ref().map_or(u8::MAX, |change| change.next.width());
         ring.width().min(next).min(self.next_width())
     }
 
-    /// Whether what is asked for differs from what the ring in force, or the change under way, was made for.
+    /// Whether there are requests that neither the current ring nor the running change takes into account.
     #[must_use]
     pub fn is_unsettled(&self) -> bool {
         self.asked != self.settled
     }
 
-    /// The ring for the members as they shall be. Takes a while for large clusters.
+    /// Computes the ring for the current member list. Slow for large clusters.
     pub(super) fn solve(&self) -> Result<Ring, Refusal> {
         let base = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
         Ring::solve_near(self.partition_bits, self.next_width(), &self.candidates(), base, self.all_leftovers())
             .map_err(|error| Refusal::Invalid(error.to_string()))
     }
 
-    /// The entry that begins the change that is due, if one is. The leader proposes it. Takes a while for large
+    /// The entry that begins the next change of the ring, if one is due. The leader proposes it. Slow for large
     /// clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<super::Entry> {
@@ -200,7 +200,7 @@ impl State {
         Some(super::Entry::Begin { asked: self.asked, ring: self.solve().ok()? })
     }
 
-    /// What a leader has to propose now, unasked. Takes a while for large clusters.
+    /// The entry that the leader must propose next to form the cluster or begin a change. Slow for large clusters.
     #[must_use]
     pub fn due(&self) -> Option<super::Entry> {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())
@@ -233,7 +233,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses what was planned in another epoch.
+    /// Refuses an entry whose plan was made in another epoch.
     pub(super) fn check_seen(&self, seen: Option<Epoch>) -> Result<(), Refusal> {
         match seen.filter(|seen| *seen != self.epoch) {
             Some(seen) => Err(Refusal::Stale { seen, now: self.epoch }),
@@ -278,7 +278,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses where too few owners would be left.
+    /// Refuses to let `node` leave if fewer members would be up than some keyspace's N.
     fn check_enough(&self, node: NodeId) -> Result<(), Refusal> {
         let left = self.up() - 1;
         let most = |id: &KeyspaceId| self.copies_max(*id).max(self.copies_wanted(*id).map_or(0, |wanted| wanted.n));
@@ -392,7 +392,7 @@ impl State {
         Ok(())
     }
 
-    /// A member that shall leave has handed over everything.
+    /// Removes a leaving member that has transferred all its data.
     pub(super) fn left(&mut self, node: NodeId) -> Result<(), Refusal> {
         let member = self.known(node)?;
         if member.standing != Standing::Leaving {
@@ -428,32 +428,35 @@ impl State {
         self.removed.insert(node, Removed { directory: member.directory, epoch: self.epoch });
     }
 
-    /// Whoever is dead and owns nothing in any table is no member any more. Whoever is leaving says itself when it has
-    /// handed over everything: without any partition it may still keep writes for owners that are away.
+    /// Removes the dead members that own no partition in either ring.
+    ///
+    /// A leaving member is removed only on its own report, because it may still keep hints for unreachable owners.
     fn forget_the_dead(&mut self) {
         let gone: Vec<NodeId> = self.dead().filter(|node| !self.owns_anything(*node)).collect();
         gone.into_iter().for_each(|node| self.remove(node));
     }
 
-    /// Goes from moving to closing, and from closing to the end, when it is time.
+    /// Advances the running change from moving to closing, and from closing to its end, if the conditions are met.
     pub(super) fn check_progress(&mut self) {
         let Some(change) = &mut self.change else { return };
         if change.closing.is_none() {
             let standing = |node: &NodeId| self.members.get(node).map(|member| member.standing);
             let up = |node: &NodeId| standing(node) == Some(Standing::Up);
             if !change.copies.is_empty() {
-                // The ring stays as it is until another change: whoever leaves it fetches first, unless it is dead.
+                // This change keeps the ring, so a leaving owner must still fetch its partitions. Only dead owners are
+                // excused.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| standing(node).is_some_and(|standing| standing != Standing::Dead));
                 });
                 change.waits.retain(|_, gainers| !gainers.is_empty());
             }
-            // Somebody who shall own nothing (any more) will not fetch anything: what is not cut over stays as it is.
+            // A new owner that is no longer up will never fetch. Partitions that are not cut over then keep their old
+            // owners.
             let hopeless = change.copies.is_empty() && change.waits.values().flatten().any(|node| !up(node));
             if !change.waits.is_empty() && !hopeless {
                 return;
             }
-            // Nobody serves any more those who read by the table before the last cutover.
+            // A step of two epochs makes owners refuse reads that were routed before the last cutover.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
@@ -465,7 +468,8 @@ impl State {
         }
     }
 
-    /// True when no read quorum is left that could answer as before a cutover: see `docs/design/membership.md`.
+    /// Whether too few old owners are left to serve a read that was routed before a cutover
+    /// (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -476,8 +480,8 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // Who was declared dead meanwhile may live, and serve whoever has not heard of it either. But where
-                // nobody else is left to wait for, the operator's word must do.
+                // A member that was declared dead during the change may still serve nodes that are equally out of date,
+                // so it counts as silent. If only dead members are silent, the operator's declaration is trusted.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

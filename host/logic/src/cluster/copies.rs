@@ -1,9 +1,9 @@
-//! Another number of copies for a keyspace that holds data, or other quorums of them.
+//! Changes the replication factor (N) or the quorums (R, W) of a keyspace that has data.
 //!
-//! What operators ask for waits in the state ([`State::wanted`]) until no change of the table is due or under way; then
-//! one change takes all that the ring has places for. It is a change like others (`docs/design/membership.md`), but for
-//! what differs between its two tables: the ring stays, and a keyspace takes another number of its places. More than
-//! the ring has places for waits for a wider ring, which is an ordinary change before it.
+//! A request waits in [`State::wanted`] until no change of the ring is due or running. One change then takes all
+//! requests whose N fits the ring's width. It has the usual steps (`docs/design/membership.md`), but the ring stays the
+//! same: the keyspace only uses more or fewer positions of it. An N above the width first needs a wider ring, which is
+//! an ordinary change.
 
 use super::change::{Change, Tables, same};
 use super::{Copies, Keyspace, Refusal, State};
@@ -14,7 +14,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 impl Keyspace {
-    /// Its copies, in the table in force.
+    /// The N, R and W that are in force.
     #[must_use]
     pub const fn copies(&self) -> Copies {
         Copies { n: self.n, r: self.r, w: self.w }
@@ -26,56 +26,57 @@ impl Keyspace {
 }
 
 impl State {
-    /// Copies of a keyspace in the table in force, and in the next one.
+    /// The N, R and W of a keyspace before and after the running change. Both are equal if no change affects it.
     #[must_use]
     pub fn copies(&self, id: KeyspaceId) -> Option<(Copies, Copies)> {
         let now = self.keyspaces.get(&id)?.copies();
         Some((now, self.change.as_ref().and_then(|change| change.copies.get(&id)).copied().unwrap_or(now)))
     }
 
-    /// Copies of a keyspace once everything that was asked for is done.
+    /// The N, R and W that a keyspace will have when all requested changes have ended.
     #[must_use]
     pub fn copies_wanted(&self, id: KeyspaceId) -> Option<Copies> {
         self.wanted.get(&id).copied().or_else(|| self.copies(id).map(|(_, next)| next))
     }
 
-    /// The most owners that a key of the keyspace has in any table in force; zero: there is no such keyspace.
+    /// The larger of a keyspace's current and next N. Zero if the keyspace does not exist.
     #[must_use]
     pub fn copies_max(&self, id: KeyspaceId) -> u8 {
         self.copies(id).map_or(0, |(now, next)| now.n.max(next.n))
     }
 
-    /// The same of each keyspace.
+    /// The larger of the current and the next N, for each keyspace.
     pub fn all_copies_max(&self) -> impl Iterator<Item = (KeyspaceId, u8)> + '_ {
         self.keyspaces.keys().map(|id| (*id, self.copies_max(*id)))
     }
 
-    /// The same of the keyspace that has most.
+    /// The largest current or next N of all keyspaces.
     #[must_use]
     pub fn widest(&self) -> u8 {
         self.all_copies_max().map(|(_, copies)| copies).max().unwrap_or(0)
     }
 
-    /// Keyspaces whose number of copies is changing, or shall: what they have and what they shall have.
+    /// The keyspaces with a running or requested change of N, R or W, each with its target settings.
     pub fn recopied(&self) -> impl Iterator<Item = (&Keyspace, Copies)> {
         let wanted = |(id, keyspace)| self.copies_wanted(id).map(|wanted| (keyspace, wanted));
         let all = self.keyspaces.iter().filter_map(move |(id, keyspace)| wanted((*id, keyspace)));
         all.filter(|(keyspace, wanted)| keyspace.copies() != *wanted)
     }
 
-    /// Whether a change waits to be begun, of the table or of numbers of copies: [`Self::due`] says which.
+    /// Whether a change of the ring or of replication settings is ready to begin. [`Self::due`] returns its entry.
     #[must_use]
     pub fn has_due(&self) -> bool {
         self.change.is_none() && self.is_unsettled() || !self.due_copies().is_empty()
     }
 
-    /// Who owns a key of the keyspace in that partition.
+    /// The owners and quorums of a partition in the keyspace `id`.
     #[must_use]
     pub fn tables(&self, partition: PartitionId, id: KeyspaceId) -> Tables<'_> {
         self.copies(id).map_or_else(Tables::default, |copies| self.tables_of(partition, copies))
     }
 
-    /// The same for any keyspace of so many copies now, and so many in the next table.
+    /// The owners and quorums of a partition, for a keyspace with the settings `now` before the change and `then` after
+    /// it.
     #[must_use]
     pub fn tables_of(&self, partition: PartitionId, (now, then): (Copies, Copies)) -> Tables<'_> {
         let old = self.owners(partition, now.n);
@@ -89,12 +90,12 @@ impl State {
         Tables { read, old, next: Some(next), r, w: [now.w, then.w] }
     }
 
-    /// Owners of a partition that must fetch it for the keyspace, in a change from `old` to `next`.
+    /// The nodes that must fetch a partition for one keyspace, when its owners change from `old` to `next`.
     ///
-    /// Those that are new. Where quorums of before and of after need not meet, the others as well: of the owners that
-    /// acknowledged a write, those that stay may be none, or fewer than the readers of then can miss. And where those
-    /// that stay and those that are new may be fewer than acknowledge a write then, or the next change would count on
-    /// holders that are not there.
+    /// New owners always fetch. If N, R or W changes, the owners that stay also fetch in two cases:
+    ///
+    /// - A next read quorum need not overlap an old write quorum, so a read could miss an acknowledged write.
+    /// - Fewer than the next W owners might have an acknowledged write. The following change relies on W copies.
     pub(super) fn gainers<'a>(
         (now, then): (Copies, Copies),
         (old, next): (&'a [NodeId], &'a [NodeId]),
@@ -104,7 +105,7 @@ impl State {
         next.iter().copied().filter(move |node| all || !old.contains(node))
     }
 
-    /// Whether a node must fetch a partition for the keyspace before it is cut over.
+    /// Whether `node` must fetch a partition for the keyspace before the partition is cut over.
     #[must_use]
     pub fn gains(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
         let (Some(change), Some(copies)) = (&self.change, self.copies(id)) else { return false };
@@ -112,14 +113,14 @@ impl State {
         Self::gainers(copies, tables).any(|gainer| gainer == node)
     }
 
-    /// Whether a keyspace has such copies as soon as they are asked for, without a change.
+    /// Whether a keyspace can switch to `wanted` immediately, without a change.
     #[must_use]
     pub fn has_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
     }
 
-    /// Takes in how many copies a keyspace shall have. Where it can't have them at once, what it has stays until a
-    /// change has made them.
+    /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues them for a
+    /// change.
     pub(super) fn want(&mut self, id: KeyspaceId, wanted: Copies) {
         self.wanted.remove(&id);
         self.take_back(id, wanted);
@@ -132,8 +133,9 @@ impl State {
         }
     }
 
-    /// Larger quorums than there are were asked for, and are not wanted any more: they are not waited for, whoever is
-    /// down. Nobody has read or written with smaller ones meanwhile.
+    /// Cancels a running change to larger quorums if `wanted` does not exceed the quorums in force.
+    ///
+    /// This need not wait for members that are down, because no request has used smaller quorums in the meantime.
     fn take_back(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -141,7 +143,7 @@ impl State {
         }
     }
 
-    /// The change that is under way makes no other number of copies of this keyspace any more.
+    /// Removes a keyspace from the running change, with the fetches that only this keyspace needed.
     pub(super) fn cancel_copies(&mut self, id: KeyspaceId) {
         if let Some(change) = &mut self.change {
             change.copies.remove(&id);
@@ -156,7 +158,7 @@ impl State {
         self.check_progress();
     }
 
-    /// Refuses a number of copies that there can never be.
+    /// Refuses an N above [`RING_WIDTH_MAX`], or above the number of members that are up.
     pub(super) fn check_copies(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
         let (up, n) = (self.up(), keyspace.n);
         if n > RING_WIDTH_MAX || usize::from(n) > up {
@@ -167,7 +169,7 @@ impl State {
         Ok(())
     }
 
-    /// What the next change makes of the number of copies: all that the ring has places for.
+    /// The requested settings whose N fits the ring's width. Empty while another change is running or due.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.is_unsettled()) else {
             return BTreeMap::new();
@@ -175,7 +177,7 @@ impl State {
         self.wanted.iter().filter(|(_, wanted)| wanted.n <= ring.width()).map(|(id, wanted)| (*id, *wanted)).collect()
     }
 
-    /// The entry that begins to change the number of copies, if that is due. The leader proposes it.
+    /// The entry that begins a change of replication settings, if one is due. The leader proposes it.
     pub(super) fn begin_copies_entry(&self) -> Option<super::Entry> {
         (!self.due_copies().is_empty()).then_some(super::Entry::BeginCopies { changes: self.changes })
     }
@@ -197,14 +199,14 @@ impl State {
         Ok(())
     }
 
-    /// Two tables are in force from now on.
+    /// Begins a change. Until it ends, both the old and the next owners are in force.
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
         let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
-        // Nobody takes any more what was sent under one table alone.
+        // A step of two epochs makes owners refuse requests that were routed by the old ring alone.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Whoever hears of this knows that they are dead, and hears them no more.
+        // Dead members need not report. Every node that applies this entry has applied their death, and ignores them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);
@@ -215,7 +217,7 @@ impl State {
         self.check_progress();
     }
 
-    /// Who must fetch which partition.
+    /// The nodes that must fetch each partition in the running change, for any keyspace.
     fn all_gainers(&self, old: &Ring) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let copies: BTreeSet<(Copies, Copies)> = self.keyspaces.keys().filter_map(|id| self.copies(*id)).collect();
         let mut gains: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
@@ -233,14 +235,14 @@ impl State {
         gains
     }
 
-    /// The change has ended: keyspaces have the copies that it has made.
+    /// Gives keyspaces their new N, R and W at the end of a change.
     pub(super) fn settle_copies(&mut self, made: &BTreeMap<KeyspaceId, Copies>) {
         for (id, copies) in made {
             if let Some(keyspace) = self.keyspaces.get_mut(id) {
                 keyspace.set_copies(*copies);
             }
         }
-        // What was asked for meanwhile, and needs no change.
+        // Requests that arrived during the change may now apply at once.
         for (id, wanted) in core::mem::take(&mut self.wanted) {
             self.want(id, wanted);
         }

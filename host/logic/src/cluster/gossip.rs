@@ -1,9 +1,11 @@
-//! Who seems alive: SWIM (Das et al. 2002, with suspicion and refutation) by foca, fenced in by the epoch log.
+//! Failure detection with SWIM (Das et al. 2002, with suspicion and refutation), implemented by the foca crate.
 //!
-//! The epoch log says who is a *member*, this module only who *answers*. foca believes whatever it is told, so all of
-//! its input passes a gate here: the seal names the sender, the roster must hold that sender at exactly that
-//! incarnation, the whole datagram must make sense, and what it says about anybody else is passed on only for
-//! members at their present incarnation. What is believed moves routing and hints, never ownership.
+//! The epoch log decides which nodes are *members*; this module only detects which members *respond*. The result
+//! affects routing and hints, never ownership.
+//!
+//! foca trusts all its input, so this module validates each datagram first. The authenticated sender must be in the
+//! member list with exactly its incarnation, and the whole datagram must be well-formed. Updates about other nodes
+//! reach foca only if they name a member with its current incarnation.
 
 use crate::cluster;
 use crate::model::id::{Incarnation, NodeId};
@@ -26,33 +28,33 @@ mod timers;
 #[cfg(test)]
 mod tests;
 
-/// Longest datagram before it is sealed, bytes: with the seal it fits an Ethernet frame without fragments.
+/// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// So many more members than hear a round of news are asked to probe for us. They cost nothing while answers come.
-/// Where datagrams get lost, each of them makes a wrong suspicion, of which every member hears, five times rarer: that
-/// keeps the price of a node from growing with the cluster.
+/// Number of indirect probers in addition to the fanout. They cost nothing while direct probes are answered. Under
+/// packet loss, each one makes a false suspicion five times rarer. Every suspicion is gossiped to all members, so this
+/// keeps the cost per node from growing with the cluster.
 const PROBERS_MORE: usize = 2;
 
-/// Members that seem dead and are knocked at in one round; the next round goes on with the others.
+/// Maximum number of apparently dead members that get an announce in one round. The next round continues with the rest.
 const ANNOUNCES_MAX: usize = 16;
 
-/// How fast failures are noticed. The defaults suit one data centre: a dead node is known within about two seconds,
-/// and a node that hangs for less than a second is not.
+/// Timing of the failure detector. The defaults suit one data centre: a dead node is detected within about two seconds.
+/// A node that hangs for less than a second is not declared down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GossipSettings {
-    /// How often one other member is probed, milliseconds.
+    /// Interval between probes of one other member, in milliseconds.
     pub probe_period_ms: u64,
-    /// How long to wait for the answer before others are asked to probe too, milliseconds. Less than the period.
+    /// Timeout of a direct probe before indirect probes are sent, in milliseconds. Less than the probe period.
     pub probe_timeout_ms: u64,
-    /// How long a suspect has to say that it is alive, milliseconds. Not less than the period.
+    /// Time that a suspected member has to refute the suspicion, in milliseconds. At least the probe period.
     pub suspicion_ms: u64,
-    /// How often news are passed on beside the probes, milliseconds.
+    /// Interval at which updates are gossiped in addition to the probes, in milliseconds.
     pub gossip_period_ms: u64,
-    /// How often members that seem dead are knocked at, milliseconds.
+    /// Interval between announces to members that seem dead, in milliseconds.
     pub announce_period_ms: u64,
-    /// Members that one round of news goes to; two more are asked to probe for us.
+    /// Number of members that each gossip round goes to. The number of indirect probers is two higher.
     pub fanout: u8,
 }
 
@@ -70,7 +72,8 @@ impl Default for GossipSettings {
 }
 
 impl GossipSettings {
-    /// The nearest settings that can work. The config refuses the others; here a zero would be an endless loop.
+    /// Clamps the settings to workable values. The config refuses other values; a zero period would cause an endless
+    /// loop.
     fn possible(&self) -> Self {
         let probe_period_ms = self.probe_period_ms.max(2);
         Self {
@@ -92,11 +95,12 @@ impl GossipSettings {
             num_indirect_probes: fanout.saturating_add(PROBERS_MORE),
             max_transmissions: const { NonZeroU8::new(10).expect("10 is not 0") },
             suspect_to_down_after: Duration::from_millis(self.suspicion_ms),
-            // The roster says whom to forget: see `Membership::roster`.
+            // Only the epoch log removes members, through `Membership::roster`.
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
-            // Announcing is done here, because foca stops it when nobody seems alive, just when it is needed.
+            // `Membership` sends the announces itself. foca stops them when no member seems alive, just when they are
+            // needed.
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(gossip),
@@ -107,28 +111,28 @@ impl GossipSettings {
 /// Why a datagram was dropped. Nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Dropped {
-    /// The sender, or a node that the datagram asks us to probe, is not a member.
+    /// The sender, or the node that an indirect probe names, is not a member.
     #[error("it is from or about a node that is not a member")]
     Stranger,
-    /// The sender's data directory was opened again since.
+    /// The sender's incarnation is outdated, because the sender has restarted.
     #[error("its sender has restarted since")]
     Stale,
-    /// The sender has an incarnation that our copy of the epoch log does not know yet.
+    /// The sender's incarnation is newer than the one in this node's epoch log.
     #[error("its sender's incarnation is not in our epoch log yet")]
     Ahead,
-    /// It is for another node or for an earlier incarnation of this one: a replay, or a mistake of routing.
+    /// The datagram is addressed to another node or another incarnation of this node: a replay, or a routing error.
     #[error("it is not for this incarnation of this node")]
     Misdirected,
-    /// The sender that it names is not the one that authenticated it.
+    /// The sender in the header is not the node that signed the datagram.
     #[error("it names another sender than the one that authenticated it")]
     Mismatch,
-    /// It is no datagram, or one that makes no sense.
+    /// The datagram can't be decoded, or its content is invalid.
     #[error("it can't be read")]
     Malformed,
 }
 
 impl Dropped {
-    /// All reasons, for those who count them.
+    /// All reasons, for per-reason counters.
     pub const ALL: [Self; 6] =
         [Self::Stranger, Self::Stale, Self::Ahead, Self::Misdirected, Self::Mismatch, Self::Malformed];
 
@@ -148,27 +152,27 @@ impl Dropped {
 
 type Swim = Foca<Identity, Wire, ChaCha8Rng, NoCustomBroadcast>;
 
-/// Datagrams to send: to whom, and the bytes to seal.
+/// Outgoing datagrams: the recipient, and the bytes that the caller must sign and send.
 pub type Datagrams = Vec<(NodeId, Bytes)>;
 
-/// Who seems alive. One per incarnation of the node: a new incarnation needs a new one.
+/// The SWIM failure detector of one incarnation of this node. A new incarnation needs a new instance.
 pub struct Membership {
     me: NodeId,
     incarnation: Incarnation,
     swim: Swim,
     timers: Timers,
-    /// Admitted members, ourselves included while we are one.
+    /// The admitted members, including this node. Empty if this node is not a member.
     roster: BTreeMap<NodeId, Incarnation>,
     /// Other members that seem alive.
     alive: BTreeSet<NodeId>,
     /// What `alive` was when [`Membership::take_changes`] was last called.
     reported: BTreeSet<NodeId>,
-    /// Where the next round of announces begins.
+    /// The last member that got an announce. The next round continues after it.
     announced: NodeId,
     announce_us: u64,
-    /// Being later than this for a timer means that this process did not run.
+    /// A timer that is overdue by more than this shows that this process was paused.
     pause_us: u64,
-    /// How long this process did not run, all in all: time that is not held against the others.
+    /// Total time that this process was paused. It does not count towards the timeouts of other members.
     slept_us: u64,
     scratch: Vec<u8>,
 }
@@ -184,8 +188,9 @@ impl fmt::Debug for Membership {
 }
 
 impl Membership {
-    /// Nobody is known before the first [`Membership::roster`]. `incarnation` is the one that the epoch log granted to
-    /// this opening; equal seeds and inputs give equal outputs.
+    /// Creates a failure detector that has no members until the first call of [`Membership::roster`].
+    ///
+    /// `incarnation` is the one that the epoch log granted to this process. Equal seeds and inputs give equal outputs.
     #[must_use]
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64, settings: &GossipSettings) -> Self {
         let (rng, settings) = (ChaCha8Rng::seed_from_u64(seed), settings.possible());
@@ -205,14 +210,15 @@ impl Membership {
         }
     }
 
-    /// Takes the members from the epoch log; call it whenever they may have changed. Only they are spoken to and
-    /// believed. A new member, or one with a new incarnation, is presumed alive, told about us, and probed: if it is
-    /// not there, that is noticed as fast as any other failure. One that left the roster is forgotten.
+    /// Sets the member list from the epoch log. Call this whenever the members may have changed.
+    ///
+    /// This node gossips only with members. A new or restarted member is presumed alive, gets an announce, and is
+    /// probed. If it is not running, that is detected as fast as any other failure. A removed member is forgotten.
     pub fn roster(&mut self, now: Now, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
         let mut roster = BTreeMap::new();
-        // Who is not a member itself speaks to nobody.
+        // A node that is not a member gossips with no other node.
         if members.contains_key(&self.me) {
-            // Zero: in the roster, but never admitted.
+            // Incarnation zero marks a member that was never admitted.
             roster.extend(members.iter().map(|(id, m)| (*id, m.incarnation)).filter(|(_, i)| *i > Incarnation(0)));
             roster.insert(self.me, self.incarnation);
         }
@@ -239,7 +245,7 @@ impl Membership {
         self.settle(now, out);
     }
 
-    /// Takes a datagram whose seal proved that `from` sent it in `incarnation`.
+    /// Handles a datagram whose signature proved that `from` sent it in `incarnation`.
     ///
     /// # Errors
     /// [`Dropped`], and nothing changed.
@@ -264,7 +270,7 @@ impl Membership {
                 if id.node == me.node { *id == me } else { is_believed(roster, id) }
             });
         }
-        // foca reads what was written here, not what came in: exactly what was checked is what is believed.
+        // Encode the filtered datagram again, so that foca reads exactly what was validated.
         let mut checked = core::mem::take(&mut self.scratch);
         let written = datagram.write(&mut checked).is_ok();
         let taken = written && self.drive(now, out, |swim, turn| swim.handle_data(&checked, &mut *turn)).is_some();
@@ -273,10 +279,10 @@ impl Membership {
         if taken { Ok(()) } else { Err(Dropped::Malformed) }
     }
 
-    /// Does what is due.
+    /// Fires all timers that are due.
     pub fn tick(&mut self, now: Now, out: &mut Datagrams) {
         let now = self.awake(now);
-        // Ends: no period is zero, so every kind of timer is set again for later than `now`, and each has one slot.
+        // The loop terminates: no period is zero, so a timer is always set again for later than `now`, in its one slot.
         while let Some(due) = self.timers.pop(now) {
             match due {
                 Due::Announce => self.announce(now, out),
@@ -289,21 +295,23 @@ impl Membership {
         self.settle(now, out);
     }
 
-    /// When [`Membership::tick`] is due; `None` before the first roster.
+    /// When [`Membership::tick`] must be called next; `None` before the first member list is set.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonoUs> {
         self.timers.next().map(|at| at.saturating_add(self.slept_us))
     }
 
-    /// Whether `node` is a member that seems alive. A member is presumed alive until probes went unanswered, because
-    /// trying a dead one costs a hint, and shunning a live one may cost the quorum. We are alive ourselves; who is not
-    /// in the roster or was never admitted is not.
+    /// Whether `node` seems alive. True for this node itself; false for non-members and members that were never
+    /// admitted.
+    ///
+    /// A member is presumed alive until probes fail. Trying a dead member costs only a hint, but skipping a live one
+    /// may cost the quorum.
     #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.me || self.alive.contains(&node)
     }
 
-    /// Other members whose state differs from what the last call said, in order of their ids: `true` means alive.
+    /// The other members whose liveness has changed since the last call, sorted by id. `true` means alive.
     pub fn take_changes(&mut self) -> Vec<(NodeId, bool)> {
         if self.alive == self.reported {
             return Vec::new();
@@ -314,7 +322,8 @@ impl Membership {
         changes
     }
 
-    /// The gate: what passes is complete, from a member, for us, and about members.
+    /// Decodes and validates a datagram. It must be complete, come from a member, address this node, and probe only
+    /// members.
     fn admit(&self, from: NodeId, incarnation: Incarnation, data: &[u8]) -> Result<Datagram, Dropped> {
         let known = self.roster.get(&from).filter(|_| from != self.me).ok_or(Dropped::Stranger)?;
         if incarnation != *known {
@@ -355,7 +364,7 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// The highest renewal of ourselves, in this incarnation, that a datagram speaks of.
+    /// The highest renewal of this node's current incarnation that a datagram mentions.
     fn renewal_heard(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -366,8 +375,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Somebody knows us by a renewal that we never had. Whatever led to that, our own word would lose against it for
-    /// ever, so we go above it.
+    /// Takes a renewal above one that another member wrongly has for this node. Otherwise the wrong identity would
+    /// always win over this node's own messages.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -375,7 +384,7 @@ impl Membership {
         }
     }
 
-    /// Knocks at members that seem dead, so that two sides of a healed partition find each other again.
+    /// Sends announces to members that seem dead, so that the two sides of a healed network partition find each other.
     fn announce(&mut self, now: MonoUs, out: &mut Datagrams) {
         let after = self.roster.range((core::ops::Bound::Excluded(self.announced), core::ops::Bound::Unbounded));
         let targets: Vec<Identity> = after
@@ -391,7 +400,7 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// The name under which foca has a member: by hearing it, the member learns what we believe about it.
+    /// The identity that foca has for a member. An announce to it shows the member which renewal this node has for it.
     fn known_as(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -408,14 +417,15 @@ impl Membership {
         self.alive.remove(&node);
     }
 
-    /// foca leaves itself disconnected after it took a new identity, and would probe nobody until somebody speaks to
-    /// it; looking at an empty list of news makes it notice that it knows members.
+    /// Makes foca resume probing. After a change of its identity, foca stays disconnected until it receives a datagram.
+    /// Applying an empty list of updates makes it notice that it has members.
     fn settle(&mut self, now: MonoUs, out: &mut Datagrams) {
         self.drive(now, out, |swim, turn| swim.apply_many(core::iter::empty(), false, &mut *turn));
     }
 
-    /// Our time: real time without the spans in which this process did not run. After a pause the answers of the others
-    /// lie unread in the socket, so to judge them by the real clock would declare all of them dead.
+    /// The monotonic time without the periods in which this process was paused.
+    ///
+    /// After a pause, the acks of other members are still unread in the socket. By the real clock, all would time out.
     fn awake(&mut self, now: Now) -> MonoUs {
         let seen = now.mono_us.saturating_sub(self.slept_us);
         match self.timers.next() {
@@ -427,7 +437,7 @@ impl Membership {
         }
     }
 
-    /// Runs one call of foca and carries out what it wants. `None`: foca refused.
+    /// Runs one call of foca, and applies its sends, timers and notifications. `None` if foca returned an error.
     fn drive(
         &mut self,
         now: MonoUs,
@@ -439,12 +449,12 @@ impl Membership {
     }
 }
 
-/// True for a name that an honest member may have now.
+/// Whether `id` is a member with its current incarnation and a plausible renewal.
 fn is_believed(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }
 
-/// Where foca's wishes go during one call.
+/// Receives the sends, timers and notifications of one call of foca.
 struct Turn<'a> {
     now: MonoUs,
     roster: &'a BTreeMap<NodeId, Incarnation>,
@@ -458,9 +468,9 @@ impl foca::Runtime<Identity> for Turn<'_> {
         match notification {
             Notification::MemberUp(id) => drop(self.alive.insert(id.node)),
             Notification::MemberDown(id) => drop(self.alive.remove(&id.node)),
-            // Another name of the same node; whether it is alive comes as one of the two above.
+            // A node has a new identity. A change of its liveness arrives as `MemberUp` or `MemberDown`.
             Notification::Rename(..)
-            // About ourselves: we go on under the next renewal, and on.
+            // These concern this node, which keeps running and rejoins with the next renewal.
             | Notification::Active | Notification::Idle | Notification::Defunct | Notification::Rejoin(_) => {}
         }
     }

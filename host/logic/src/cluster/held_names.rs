@@ -1,6 +1,6 @@
-//! The name of a dropped keyspace is held until every member has applied the drop.
+//! Reserves (holds) the name of a dropped keyspace until every member has applied the drop.
 //!
-//! A member that has not applied it still resolves the name to the old id. If the name were used again, that member
+//! A member that has not applied the drop still resolves the name to the old id. If the name were reused, that member
 //! would acknowledge writes for the new keyspace and store them in the old one.
 
 use super::{Applied, HELD_NAMES_LEVEL, Refusal, State};
@@ -11,13 +11,13 @@ use alloc::string::ToString;
 use core::mem::take;
 use serde::{Deserialize, Serialize};
 
-/// Most names that are held at once. All of them travel in every snapshot.
+/// Maximum number of held names. All of them are part of every snapshot.
 pub(super) const HELD_NAMES_MAX: usize = 4_096;
 
 /// Why the name of a dropped keyspace can't be used again yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldName {
-    /// The epoch that the drop began.
+    /// The epoch that began with the drop.
     pub dropped_in: Epoch,
     /// Living members that have not reported the drop as applied. Never empty.
     pub waits: BTreeSet<NodeId>,

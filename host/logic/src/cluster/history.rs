@@ -9,27 +9,28 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use serde::{Deserialize, Serialize};
 
-/// Events that are remembered, the latest ones.
+/// Maximum number of events in the history. The oldest event is evicted first.
 pub const HISTORY_MAX: usize = 256;
 
+/// The text of a periodic event. It is stored, and [`State::periods_since`] matches it, so it must never change.
 const PERIODIC: &str = "periodic change of the epoch";
 
-/// Something that changed.
+/// One change in the history of the epoch log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// The epoch that it led to.
+    /// The epoch after the change.
     pub epoch: Epoch,
-    /// When whoever asked for it did, by the clock there, milliseconds since 1970; zero: not known.
+    /// Time of the request by the proposer's clock, in Unix milliseconds. Zero if unknown.
     pub at_ms: u64,
-    /// Who asked for it; empty: not known.
+    /// The author of the request. Empty if unknown.
     pub who: String,
-    /// What it was.
+    /// Human-readable description. It is part of the replicated state, so all releases must produce the same text.
     pub what: String,
-    /// How often in a row: epochs end by the clock again and again.
+    /// Number of consecutive equal events, such as periodic epochs, that this event stands for.
     pub times: u32,
 }
 
-/// An entry with the name of whoever asked for it.
+/// An entry with its author and time. Both are empty for an entry that is not an [`Entry::Signed`].
 pub(super) struct Signed<'a> {
     pub(super) who: &'a str,
     pub(super) at_ms: u64,
@@ -37,8 +38,11 @@ pub(super) struct Signed<'a> {
 }
 
 impl<'a> Signed<'a> {
+    /// Unwraps an [`Entry::Signed`].
+    ///
     /// # Errors
-    /// [`Refusal::Invalid`] for a name that can't be shown, or an entry signed twice.
+    /// [`Refusal::Invalid`] if the author's name is too long or has control characters, or if signed entries are
+    /// nested.
     pub(super) fn of(entry: &'a Entry) -> Result<Self, Refusal> {
         let Entry::Signed { who, at_ms, entry } = entry else { return Ok(Self { who: "", at_ms: 0, entry }) };
         if who.len() > NAME_BYTES_MAX || who.chars().any(char::is_control) {
@@ -55,7 +59,7 @@ impl<'a> Signed<'a> {
 }
 
 impl Entry {
-    /// The same entry, with the name of whoever asks for it and the time there, milliseconds since 1970.
+    /// Adds the author and the time (Unix milliseconds) to the entry, unless it has them already.
     #[must_use]
     pub fn signed(self, who: impl Into<String>, at_ms: u64) -> Self {
         match self {
@@ -86,7 +90,7 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::Confirm { .. } | Self::Rid { .. } | Self::DropsApplied { .. } => return None,
-            // Their names must be looked up first: `State::tells_of_plugin`.
+            // The text of a plugin entry needs the plugin's name from the state: `State::plugin_history_text`.
             Self::InstallPlugin { .. }
             | Self::HoldPlugin { .. }
             | Self::RemovePlugin { .. }
@@ -114,7 +118,8 @@ impl core::fmt::Display for Wish {
 }
 
 impl State {
-    /// Epochs after this one that the clock has begun: a measure of time. Those before the history all count.
+    /// Counts the periodic epochs after `epoch`, as a measure of elapsed time. All epochs older than the history count
+    /// too.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -123,14 +128,13 @@ impl State {
         forgotten + periodic.map(|event| after(event).min(event.times.into())).sum::<u64>()
     }
 
-    /// By when a node had left, by the clock of the member that proposed it, Unix milliseconds. `None`: not known.
+    /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // A member that leaves by itself does so in the epoch before that of the event. For one that was declared dead
-        // the next event may be taken.
+        // A leaving member is removed one epoch before its event. For a dead member, this may pick the following event.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
-        // If the event is forgotten, all that are remembered came later.
+        // If the event was evicted, the oldest remaining event is later, and so still an upper bound.
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 
@@ -140,7 +144,7 @@ impl State {
         entry.tells(self.epoch, self.epoch).or_else(|| self.tells_of_plugin(entry))
     }
 
-    /// Notes what an entry did.
+    /// Adds the events of an applied entry to the history.
     pub(super) fn note(&mut self, signed: &Signed<'_>, before: Epoch, change_before: Option<(u64, u32)>) {
         let mut tell = |what: String| remember(&mut self.history, self.epoch, signed, what);
         if let Some(what) = signed.entry.tells(before, self.epoch) {
@@ -169,7 +173,7 @@ impl State {
 }
 
 impl State {
-    /// Notes what an entry did to plugins, and arms those that all members hold now.
+    /// Adds the event of a plugin entry to the history, and arms the plugins that all living members have.
     pub(super) fn note_plugins(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             remember(&mut self.history, self.epoch, signed, what);

@@ -1,8 +1,8 @@
-//! Keyspaces: how they are created, altered and dropped.
+//! Creates, alters and drops keyspaces in the cluster state.
 //!
-//! No other keyspace gets the id of a dropped one. So a node can tell a keyspace that was dropped from one that it has
-//! not heard of yet ([`State::is_dropped`]), and data that arrives late belongs to nothing. The name is free again when
-//! every member has applied the drop.
+//! The id of a dropped keyspace is never reused. So a node can distinguish a dropped keyspace from one whose creation
+//! it has not applied yet ([`State::is_dropped`]). Late data never reaches another keyspace. The name is free again
+//! when every member has applied the drop.
 
 use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, Refusal, State};
 use crate::cluster::ring::RING_WIDTH_MAX;
@@ -78,7 +78,7 @@ impl State {
         keyspace.set_copies(has);
         self.keyspaces.insert(id, keyspace);
         self.want(id, wanted);
-        // A wider ring comes first.
+        // If the new N exceeds the ring's width, request a wider ring first.
         self.asked += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
         self.fit_shadow(id);
         self.advance();

@@ -1,7 +1,7 @@
-//! The cluster's level: what the releases of all members support.
+//! The cluster's feature level, which gates new formats during a rolling upgrade.
 //!
-//! A release may know entries, rules for applying them, and stored forms that an older release can't read. They start
-//! only when every member supports them. The level says so: a number in the epoch log that only rises.
+//! A release may add entries, rules for applying them, and stored formats that older releases can't read. Nodes use
+//! them only when every member supports them. The level records this as a number in the epoch log that only rises.
 
 use super::{Applied, Entry, Member, Refusal, Standing, State};
 use crate::model::id::NodeId;
@@ -23,21 +23,21 @@ pub const HELD_NAMES_LEVEL: u32 = 3;
 /// From this level on, the cluster can have users, and peers must prove the cluster key by challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
-/// From this level on, a process that opens its data directory gets the addresses that it names, and a member that had
-/// one of them in the log has none until it comes back. The leader makes sure that it is not there any longer.
+/// From this level on, a starting node can take over an address that the log has for another member. That member then
+/// has no addresses until it rejoins. The leader first checks that it no longer answers there.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
 /// From this level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;
 
-/// From this level on, a plugin that failed too often runs again by itself, once.
+/// From this level on, the first quarantine of a plugin that failed too often is temporary.
 pub const PAUSE_LEVEL: u32 = 1;
 
 /// From this level on, a node serves pages ([`crate::protocol::page`]), watches and session tokens for other nodes.
 pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
-    /// Members that were not declared dead: the level waits for them.
+    /// The members that were not declared dead. All of them must support a level before it is raised.
     fn living(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         let living = self.members.iter().filter(|(_, member)| member.standing != Standing::Dead);
         living.map(|(node, member)| (*node, member))
@@ -45,11 +45,11 @@ impl State {
 
     /// The entry that raises the level, if all members support a higher one. The leader proposes it.
     ///
-    /// `supports` returns the highest level that a process supports, given its node and its opening, or `None` if that
+    /// `supports` returns the highest level that a process supports, given its node id and boot id, or `None` if the
     /// process did not answer.
     #[must_use]
     pub fn level_entry(&self, supports: impl Fn(NodeId, u128) -> Option<u32>) -> Option<Entry> {
-        // A release that is too old for the level could not join the cluster that it is expected in.
+        // Wait for all expected members. One of them may run an older release, which could not join at a higher level.
         if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return None;
         }

@@ -1,7 +1,7 @@
-//! The state machine of the epoch log: an entry in, a new state out, the same on every node.
+//! The deterministic state machine of the epoch log: members, keyspaces, plugins and the ring.
 //!
-//! Every entry is checked when it is applied, on every node, whatever its proposer believed: an entry that contradicts
-//! the state is a [`Refusal`] and changes nothing. Nothing here depends on a clock, a random number or a hash order.
+//! Every node validates each entry when it applies it, whatever the proposer has checked. An entry that contradicts the
+//! state gets a [`Refusal`] and changes nothing. No result depends on a clock, a random number or a hash order.
 
 use crate::cluster::ring::{CANDIDATES_MAX, Candidate, RING_WIDTH_MAX, Ring};
 use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
@@ -55,73 +55,72 @@ pub use shadows::{Shadow, Shadows};
 pub use table::TableDigest;
 pub use voters::VOTERS_MAX;
 
-/// Most members of one cluster.
+/// Maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = CANDIDATES_MAX;
-/// Most keyspaces of one cluster: each one costs every node a little, and all of them travel in every snapshot.
+/// Maximum number of keyspaces. Each keyspace costs every node some resources, and is part of every snapshot.
 pub const KEYSPACES_MAX: usize = 256;
-/// Longest name of a keyspace, a resolver or a zone, bytes.
+/// Maximum length of the name of a keyspace, a resolver or a zone, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Longest address of a member, bytes: a DNS name and a port.
+/// Maximum length of a member's address (a DNS name and a port), in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 261;
-/// Longest lifetime that a keyspace may give its writes, milliseconds: a hundred years.
+/// Maximum default lifetime (TTL) of a keyspace's writes, in milliseconds: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
-/// Replaced openings remembered per member, so that an entry of theirs that comes late is known as late.
+/// Number of earlier boot ids that are kept per member, so that a late entry of an earlier process is recognised.
 pub const SUPERSEDED_MAX: usize = 8;
-/// Processes that a data directory may name: see [`Openings`].
+/// Maximum number of boot ids that a data directory may report in [`BootIds::since`].
 pub const OPENINGS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
-/// Everything the epoch log says, after some entry. Cheap to share, never changed in place.
+/// The cluster state that results from the applied entries of the epoch log. Readers share immutable copies of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
-    /// Random name of the cluster, made at its birth. Zero: not born yet.
+    /// Random id of the cluster, chosen at bootstrap. Zero before bootstrap.
     pub cluster: u128,
     /// Rises with every change that owners or coordinators must agree on.
     pub epoch: Epoch,
-    /// Q = 2^bits partitions, fixed at birth.
+    /// The ring has 2^`partition_bits` partitions (Q). Fixed at bootstrap.
     pub partition_bits: u8,
-    /// Members that must have joined before the ring is made.
+    /// Number of members that must join before the first ring is computed.
     pub expect: u32,
-    /// The roster.
+    /// The member list.
     pub members: BTreeMap<NodeId, Member>,
-    /// Who owns what; `None` while the cluster forms.
+    /// The partition assignment in force; `None` while the cluster forms.
     pub ring: Option<Ring>,
-    /// What becomes of it.
+    /// The change of the ring, or of replication settings, that is in progress.
     pub change: Option<Change>,
-    /// Changes begun so far.
+    /// Number of changes that have begun.
     pub changes: u64,
-    /// Wishes taken so far, and those of them that the ring in force, or the change under way, follows.
+    /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
     pub asked: u64,
-    /// See [`Self::asked`].
+    /// The value of [`Self::requested_changes`] for which the latest ring was computed.
     pub settled: u64,
-    /// Nodes that left.
+    /// Former members.
     pub removed: BTreeMap<NodeId, Removed>,
-    /// What changed lately, the latest last: at most [`HISTORY_MAX`] events.
+    /// The latest [`HISTORY_MAX`] events, oldest first.
     pub history: VecDeque<Event>,
-    /// All keyspaces.
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The next keyspace id; ids are never reused.
     pub keyspace_next: u32,
-    /// The resolver of the keyspace that is made when the cluster is formed. Empty: not born yet.
+    /// Name of the resolver that the default keyspace gets when the cluster is formed. Empty before bootstrap.
     pub default_resolver: String,
-    /// Its code.
+    /// Content hash of [`Self::default_resolver`].
     pub default_resolver_hash: Option<ResolverHash>,
-    /// The latest [`SUPERSEDED_MAX`] openings of each member that a newer one replaced, oldest first.
+    /// The last [`SUPERSEDED_MAX`] boot ids of each member before its current one, oldest first.
     pub superseded: BTreeMap<NodeId, Vec<u128>>,
-    /// Code that was uploaded.
+    /// Installed plugins, by content hash.
     pub plugins: BTreeMap<ResolverHash, Plugin>,
-    /// Up to where everything is over.
+    /// Progress of tombstone GC.
     pub seals: Seals,
-    /// Plugins that are asked beside the resolver of a keyspace, and decide nothing: [`Self::shadowed`].
+    /// The plugin on trial in each keyspace. It gets the resolver's conflicts but decides nothing: [`Self::shadowed`].
     pub shadows: BTreeMap<KeyspaceId, ResolverHash>,
-    /// Copies that keyspaces shall have, where that takes a change that has not begun.
+    /// Requested N, R and W of the keyspaces whose change has not begun yet.
     pub wanted: BTreeMap<KeyspaceId, Copies>,
-    // Later releases add fields here, at the end, and none to the types above: a field that is missing in stored bytes
-    // reads as zero.
-    /// What the releases of all members support, up to [`LEVEL`]. A new entry, rule or stored form starts at a level.
+    // Later releases add fields here, at the end, and never to the nested types. A field that is missing in the stored
+    // bytes is decoded as zero.
+    /// The feature level that all members support, up to [`LEVEL`]. Each new entry, rule or format requires a level.
     pub level: u32,
-    /// Plugins that had the one quarantine that ends by itself, and since which epoch: [`Self::paused`].
+    /// Plugins that have had their one temporary quarantine, with the epoch in which it began: [`Self::paused`].
     pub pauses: BTreeMap<ResolverHash, Epoch>,
     /// Users and their rights.
     pub access: Access,
@@ -132,246 +131,217 @@ pub struct State {
 /// One entry of the epoch log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Entry {
-    /// The cluster is born.
+    /// Creates the cluster (bootstrap).
     Found {
-        /// Its random name, not zero.
+        /// Random id of the cluster, not zero.
         cluster: u128,
-        /// Q = 2^bits partitions.
+        /// The ring has 2^`partition_bits` partitions (Q).
         partition_bits: u8,
-        /// Members that must have joined before the ring is made.
+        /// Number of members that must join before the first ring is computed.
         expect: u32,
-        /// The resolver of the first keyspace.
+        /// Name of the default keyspace's resolver.
         resolver: String,
-        /// Its code.
         resolver_hash: ResolverHash,
     },
-    /// A node joins the roster, or comes back with other addresses; `opening` gets the next incarnation.
+    /// Admits a node that joins or has restarted, records its addresses, and grants it the next incarnation.
     ///
-    /// Asking again with the same opening gives the same incarnation, so a proposer that heard no answer may.
+    /// Idempotent: the same `boot_id` gets the same incarnation, so a proposer can retry after a timeout.
     Open {
-        /// Who.
         node: NodeId,
-        /// The name of its data directory.
+        /// Random id of the node's data directory.
         directory: u128,
-        /// The name of the process that opened it.
+        /// Random id of the process that opened the data directory.
         opening: u128,
-        /// Where it listens.
         addresses: Addresses,
-        /// See [`Member::zone`].
+        /// The node's failure domain. Ignored for a known member once the cluster is formed.
         zone: String,
-        /// See [`Member::weight`].
+        /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// By which an old copy of the directory shows.
+        /// The boot ids stored in the data directory. They reveal an old copy of the directory.
         openings: Openings,
     },
-    /// The first ring, computed by the leader, verified by everybody.
+    /// Installs the first ring. The leader computes it, and every node verifies it.
     Form {
-        /// As wide as [`State::ring_width`] says.
+        /// Must have the width [`State::ring_width`].
         ring: Ring,
     },
-    /// A new keyspace.
+    /// Creates a keyspace.
     CreateKeyspace {
-        /// Its definition.
         keyspace: Keyspace,
     },
-    /// Another definition for an existing one; its name stays, and its n until a change has made so many copies.
+    /// Replaces the definition of the keyspace with this name. A new N takes effect after a change has moved the data.
     AlterKeyspace {
-        /// Its definition.
         keyspace: Keyspace,
     },
-    /// Time passes: the next slice of writes.
+    /// Begins the next epoch without a change of the configuration. Proposed periodically.
     Advance,
-    /// An operator wants something of the members: see [`Wish`].
+    /// An operator requests a membership change.
     Change {
-        /// What.
         wish: Wish,
-        /// The epoch of the plan that was shown, if one was: refused when anything has changed since.
+        /// The epoch of the plan that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
-    /// The next table, computed by the leader ([`State::begin_entry`]), verified by everybody.
+    /// Begins a change to the next ring. The leader computes it ([`State::begin_entry`]), and every node verifies it.
     Begin {
-        /// [`State::asked`] as it was when the table was made.
+        /// The value of [`State::requested_changes`] when the ring was computed.
         asked: u64,
-        /// The table.
         ring: Ring,
     },
-    /// A gaining owner holds everything of these partitions. Those that all their gainers hold are cut over.
+    /// A new owner has fetched these partitions completely. A partition is cut over when all its new owners have it.
     Hold {
-        /// See [`Change::id`].
+        /// The [`Change::id`] of the change that moves the partitions.
         change: u64,
-        /// Who.
         node: NodeId,
-        /// Of which partitions.
         partitions: Vec<PartitionId>,
     },
-    /// A member has heard that the change is closing.
+    /// A member reports that it has applied the entry that closes a change.
     Seen {
-        /// See [`Change::id`].
+        /// The [`Change::id`] of the closing change.
         change: u64,
-        /// Who.
         node: NodeId,
     },
-    /// A member that shall leave, and owns nothing any more, has handed over everything that it held.
+    /// Removes a leaving member that owns no partition and has transferred all its data.
     Left {
-        /// Who.
         node: NodeId,
     },
-    /// An entry with the name of whoever asked for it.
+    /// Wraps an entry with its author and time, for the history. `plain.rs` finds this variant by its name.
     Signed {
-        /// Up to [`NAME_BYTES_MAX`] bytes.
+        /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
         who: String,
-        /// By the clock there, milliseconds since 1970.
+        /// Time of the request by the proposer's clock, in Unix milliseconds.
         at_ms: u64,
-        /// Not itself signed.
+        /// Must not be another [`Entry::Signed`].
         #[serde(deserialize_with = "plain::entry")]
         entry: Box<Entry>,
     },
-    /// A member has taken an upload and checked it: all others shall fetch it.
+    /// A member has received and validated a plugin upload. All other members must fetch the plugin.
     InstallPlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// Who has it.
+        /// The member that received the upload.
         node: NodeId,
-        /// What it calls itself.
+        /// The name that the plugin declares.
         name: String,
-        /// And its version.
+        /// The version that the plugin declares.
         version: String,
-        /// Its size.
+        /// Size of the WebAssembly component.
         bytes: u64,
-        /// What it is.
         role: Role,
     },
-    /// A member has fetched, checked and compiled it.
+    /// A member has fetched, validated and compiled a plugin.
     HoldPlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// Who.
         node: NodeId,
     },
-    /// Nobody needs it any more.
+    /// Removes a plugin that no keyspace uses.
     RemovePlugin {
-        /// Its code.
         plugin: ResolverHash,
     },
-    /// It failed too often, or breaks a law: nobody asks it any more.
+    /// Stops a plugin on all nodes, because it failed too often or violated a law of its contract.
     QuarantinePlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// Who saw it.
+        /// The member that reports the failure.
         node: NodeId,
-        /// What was seen, up to [`REASON_BYTES_MAX`] bytes.
+        /// Description of the failure, up to [`REASON_BYTES_MAX`] bytes.
         reason: String,
     },
-    /// It may run again.
+    /// Ends the quarantine of a plugin.
     ReleasePlugin {
-        /// Its code.
         plugin: ResolverHash,
     },
-    /// A member neither coordinates nor keeps any write of an epoch or of those before, and never will again.
+    /// A member coordinates no write and keeps no hint of this epoch or an earlier one, and never will again.
     Drained {
-        /// Who.
         node: NodeId,
-        /// As which opening.
+        /// The incarnation of the process that reports.
         incarnation: Incarnation,
-        /// The epoch, and a clock below all that it stamps, or keeps, of later ones.
+        /// The drained epoch, and a clock below all timestamps that the member will assign or keep in later epochs.
         mark: Mark,
     },
-    /// An owner holds what each other owner of these partitions held when the epoch was closed.
+    /// An owner has every record of these partitions that the other owners had when the epoch `closed` was closed.
     Confirm {
-        /// Who.
         node: NodeId,
-        /// Which closing it had heard of.
+        /// The latest closed epoch that the owner had applied when it compared the partitions.
         closed: Epoch,
-        /// [`State::changes`] as it was when it looked.
+        /// The value of [`State::changes`] when the owner compared the partitions.
         changes: u64,
-        /// Which partitions, up to [`CONFIRM_MAX`].
+        /// Up to [`CONFIRM_MAX`] partitions.
         partitions: Vec<PartitionId>,
     },
-    /// A node holds nothing any more of partitions that it does not own.
+    /// A node has deleted its data of all partitions that it does not own.
     Rid {
-        /// Who.
         node: NodeId,
-        /// [`State::changes`] as it was when it looked.
+        /// The value of [`State::changes`] when the node checked its disk.
         changes: u64,
     },
-    /// A plugin is asked beside the resolver of a keyspace, and decides nothing; or it is not any more. The one before
-    /// it goes.
+    /// Starts or ends the trial of a plugin as the shadow of a keyspace's resolver. A new shadow replaces the previous
+    /// one.
     ShadowPlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// The keyspace, by its name.
+        /// Name of the keyspace.
         keyspace: String,
-        /// False: no more.
+        /// `true` starts the trial, `false` ends it.
         on: bool,
     },
-    /// What keyspaces shall have of copies ([`State::wanted`]) is made from now on. The leader proposes it.
+    /// Begins a change to the N, R and W in [`State::wanted`]. The leader proposes it.
     BeginCopies {
-        /// [`State::changes`] as it was when that was due.
+        /// The value of [`State::changes`] when the leader made this entry.
         changes: u64,
     },
-    /// [`Entry::AlterKeyspace`] by a plan that was shown.
+    /// An [`Entry::AlterKeyspace`] that follows a plan which the operator saw.
     AlterPlanned {
-        /// Its definition.
         keyspace: Keyspace,
-        /// The epoch of the plan: refused when anything has changed since.
+        /// The epoch of the plan. The entry is refused if the epoch has changed since.
         seen: Epoch,
     },
-    // Later releases add entries here, at the end, and propose them only from the level on that brings them.
-    /// All members support this level. Refused if another process has become a member since they were asked.
+    // Later releases add entries here, at the end, and propose them only once the cluster has the required level.
+    /// Raises the cluster's level. Refused if a member has joined or restarted since the leader polled the members.
     Level {
-        /// The new level.
         level: u32,
-        /// The members that were asked, each with its opening.
+        /// The members that support the level, each with its boot id.
         members: BTreeMap<NodeId, u128>,
     },
-    /// A keyspace is removed with all its data. From [`DROP_LEVEL`] on.
+    /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
     DropKeyspace {
-        /// Its name.
+        /// Name of the keyspace.
         keyspace: String,
-        /// The epoch of the plan that was shown, if one was: refused when anything has changed since.
+        /// The epoch of the plan that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
-    /// A plugin failed too often: it goes into a quarantine that ends by itself, if it is the first one. From
-    /// [`PAUSE_LEVEL`] on, in the place of [`Entry::QuarantinePlugin`].
+    /// Quarantines a plugin that failed too often. The plugin's first such quarantine is temporary. From
+    /// [`PAUSE_LEVEL`] on, nodes propose this instead of [`Entry::QuarantinePlugin`].
     PausePlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// The member on which it failed.
+        /// The member on which the plugin failed.
         node: NodeId,
-        /// How it failed, up to [`REASON_BYTES_MAX`] bytes.
+        /// Description of the failure, up to [`REASON_BYTES_MAX`] bytes.
         reason: String,
     },
-    /// The time of such a quarantine is over.
+    /// Ends a temporary quarantine whose time is up.
     ResumePlugin {
-        /// Its code.
         plugin: ResolverHash,
-        /// When the quarantine began.
+        /// The epoch in which the quarantine began.
         since: Epoch,
     },
-    /// Users, roles or tokens change. From [`ACCESS_LEVEL`] on.
+    /// Changes users, roles or tokens. Requires [`ACCESS_LEVEL`].
     Access {
-        /// It must have the right `users` when the entry is applied.
+        /// The author must still have the right `users` when the entry is applied.
         author: Credential,
-        /// What changes.
         change: Box<AccessChange>,
     },
     /// A member has durably applied all drops of keyspaces up to an epoch. From [`HELD_NAMES_LEVEL`] on.
     DropsApplied {
-        /// The member.
         node: NodeId,
         /// The epoch of the latest of these drops.
         epoch: Epoch,
     },
 }
 
-/// What an entry did, for whoever proposed it.
+/// The result of an applied entry, for its proposer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Applied {
-    /// Done; nothing more to say.
     Done,
-    /// The opening has this incarnation.
+    /// The process was admitted with this incarnation.
     Opened(Incarnation),
-    /// The keyspace has this id.
+    /// The id of the keyspace that was created, altered or dropped.
     Keyspace(KeyspaceId),
 }
 
@@ -381,25 +351,25 @@ impl State {
         (0..self.ring.as_ref().map_or(0, Ring::partitions)).map(|partition| PartitionId(partition as u16))
     }
 
-    /// The owners of `partition` for a keyspace with `n` of them; empty while the cluster forms.
+    /// The owners of `partition` for a keyspace with N = `n`; empty while the cluster forms.
     #[must_use]
     pub fn owners(&self, partition: PartitionId, n: u8) -> &[NodeId] {
         self.ring.as_ref().map_or(&[], |ring| ring.owners(partition, n))
     }
 
-    /// A keyspace by its name.
+    /// Finds a keyspace by its name.
     #[must_use]
     pub fn keyspace(&self, name: &str) -> Option<(KeyspaceId, &Keyspace)> {
         self.keyspaces.iter().find(|(_, k)| k.name == name).map(|(id, k)| (*id, k))
     }
 
-    /// How many have joined, and how many are expected, while the cluster forms; `None` once it has.
+    /// The numbers of joined and of expected members while the cluster forms; `None` once it has a ring.
     #[must_use]
     pub fn forming(&self) -> Option<(u32, u32)> {
         self.ring.is_none().then(|| (u32::try_from(self.members.len()).unwrap_or(u32::MAX), self.expect))
     }
 
-    /// How wide the ring is, or will be when it is formed of the present members.
+    /// Number of owners per partition in the ring. While the cluster forms: the width for the present members.
     #[must_use]
     pub fn ring_width(&self) -> u8 {
         self.ring.as_ref().map_or_else(
@@ -408,7 +378,7 @@ impl State {
         )
     }
 
-    /// The members that shall own something, as the solver of the ring wants them.
+    /// The members that should own data, as input for the ring solver.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate<'_>> {
         let shall = |m: &Member| self.ring.is_none() || m.standing == Standing::Up;
@@ -416,7 +386,7 @@ impl State {
         members.map(|(&node, m)| Candidate { node, zone: &m.zone, weight: m.weight }).collect()
     }
 
-    /// The entry that forms the cluster, once all expected members are there. The leader proposes it.
+    /// The entry that forms the cluster, once all expected members have joined. The leader proposes it.
     #[must_use]
     pub fn form_entry(&self) -> Option<Entry> {
         let (joined, expected) = self.forming()?;
@@ -507,7 +477,7 @@ impl State {
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
-            // Taken apart before, and never one in another.
+            // `apply` has unwrapped the outer entry, and signed entries must not be nested.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }
     }

@@ -1,15 +1,15 @@
-//! What keyspaces, resolvers and plugins may be named.
+//! Validates the names of keyspaces, resolvers and plugins.
 
 use super::{NAME_BYTES_MAX, Refusal};
 use alloc::format;
 use alloc::string::String;
 
-/// Longest version of a plugin, bytes.
+/// Maximum length of a plugin's version, in bytes.
 pub const VERSION_BYTES_MAX: usize = 32;
-/// Between a plugin's name and its version; names of resolvers that are part of every node have none.
+/// Separates a plugin's name from its version. The names of built-in resolvers don't contain it.
 pub(super) const AT: char = '@';
 
-/// Names are spoken, typed and put in paths: 1 to [`NAME_BYTES_MAX`] of `a-z 0-9 . _ -`, and no dot in front.
+/// Names appear in commands and paths, so they are 1 to [`NAME_BYTES_MAX`] of `a-z 0-9 . _ -`, with no leading dot.
 pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with('.') || !name.bytes().all(allowed) {
@@ -24,7 +24,7 @@ pub(super) fn full_name(name: &str, version: &str) -> String {
     format!("{name}{AT}{version}")
 }
 
-/// The name of a resolver: one that is part of every node, or `name@version`.
+/// Validates the name of a resolver: a built-in name, or `name@version`.
 pub(super) fn check_resolver_name(name: &str) -> Result<(), Refusal> {
     match name.split_once(AT) {
         None => check_name("resolver", name),

@@ -1,4 +1,4 @@
-//! What the state is made of: members and keyspaces, and what must be true of each.
+//! Members and keyspaces as the cluster state stores them, and their validation.
 
 use super::names::{check_name, check_resolver_name};
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, Refusal, TTL_MS_MAX};
@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
-/// The state of a membership.
+/// The state of a member in its life cycle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum Standing {
     /// The node has joined, and owns no data until an operator accepts it.
@@ -24,7 +24,7 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// Its name in texts and in JSON.
+    /// The state's name in messages and in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -36,41 +36,41 @@ impl Standing {
     }
 }
 
-/// How many owners each key of a keyspace has, and how many of them must answer.
+/// Replication settings of a keyspace: the replication factor N, and the quorums R and W.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Copies {
-    /// Owners of each key.
+    /// Number of owners of each key.
     pub n: u8,
-    /// Owners that must answer a read.
+    /// Number of owners that must answer a read.
     pub r: u8,
-    /// Owners that must hold a write before it is acknowledged.
+    /// Number of owners that must store a write before it is acknowledged.
     pub w: u8,
 }
 
 impl Copies {
-    /// So many, with majorities: the usual ones.
+    /// `n` owners with majority quorums, which is the default.
     #[must_use]
     pub const fn usual(n: u8) -> Self {
         Self { n, r: n / 2 + 1, w: n / 2 + 1 }
     }
 
-    /// Whether every set of owners that acknowledged a write is met by every set that answers a read.
+    /// Whether R + W > N, so that every read quorum overlaps every write quorum.
     #[must_use]
     pub const fn is_strict(self) -> bool {
         self.r + self.w > self.n
     }
 
-    /// Whether a keyspace may have other quorums of the same copies as soon as a node hears of them, one node before
-    /// the other: smaller ones. Whoever counts on W holders must find them also of what was written before. And a node
-    /// that has heard of nothing for long reads as before, however often quorums have changed since: so R never falls
-    /// short of what such a node asks, unless a change has shown that nobody does so any more.
+    /// Whether nodes can switch to `then` one by one, without a change: N is equal, and neither quorum is larger.
+    ///
+    /// A larger W needs a change, because earlier writes may be on fewer owners. A larger R needs a change, because a
+    /// node that has not applied it still reads with the old R. That node would miss writes once W is lowered.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
     }
 }
 
-/// Where a member listens. Addresses are `host:port`; all are empty while another member has one that it had.
+/// The `host:port` addresses of a member. All are empty after another member took over one of them, until it rejoins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
     /// gRPC for clients.
@@ -81,90 +81,87 @@ pub struct Addresses {
     pub http: String,
 }
 
-/// One node of the roster.
+/// An entry of the member list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// Random name of the data directory, made when it was: an id never moves to another directory.
+    /// Random id of the data directory, chosen at its creation. A node id never moves to another directory.
     pub directory: u128,
-    /// Random name of the process that opened the directory last.
+    /// Random id of the latest admitted process that opened the data directory.
     pub opening: u128,
-    /// Granted to that opening; zero before the first.
+    /// The incarnation granted to the process `boot_id`; zero before the first admission.
     pub incarnation: Incarnation,
-    /// Where it listens.
     pub addresses: Addresses,
-    /// Owners of one partition lie in different zones where zones allow. Empty: a zone of its own.
+    /// Failure domain. A partition's owners are in different zones if possible. Empty: the member is its own zone.
     pub zone: String,
-    /// Share of the data relative to others; 100 is usual.
+    /// Share of the data relative to other members; the default is 100.
     pub weight: u32,
-    /// Where it is in its life.
     pub standing: Standing,
 }
 
-/// The resolver by stamps, which is part of every node.
+/// Name of the built-in resolver that keeps the version with the latest timestamp.
 const LAST_WRITE_WINS: &str = "lww";
 
-/// What a keyspace is.
+/// The definition of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keyspace {
-    /// As clients name it.
     pub name: String,
-    /// Owners of each key.
+    /// Number of owners of each key.
     pub n: u8,
-    /// Owners that must answer a read.
+    /// Number of owners that must answer a read.
     pub r: u8,
-    /// Owners that must hold a write before it is acknowledged.
+    /// Number of owners that must store a write before it is acknowledged.
     pub w: u8,
     /// What an acknowledgement promises.
     pub durability: Durability,
-    /// Lifetime of writes that name none, milliseconds. Zero: for ever.
+    /// Default lifetime of writes, in milliseconds. Zero: values never expire.
     pub ttl_ms: u64,
-    /// Name of the resolver, for people: of one that is part of every node, or `name@version` of a plugin.
+    /// Human-readable name of the resolver: a built-in name, or `name@version` of a plugin.
     pub resolver: String,
-    /// The code of the resolver, for machines.
+    /// Content hash that identifies the resolver.
     pub resolver_hash: ResolverHash,
-    /// See [`Policy::causal`]. Fixed at creation: dots are named in another way then.
+    /// Whether the keyspace keeps siblings ([`Policy::causal`]). Fixed at creation, as it changes how dots are formed.
     pub causal: bool,
-    /// The resolver failed too often: nobody asks it, and all versions are kept. The state machine alone says so.
+    /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
-    /// What that code is. Whether it is a data type is fixed at creation, as is which one.
+    /// The kind of resolver. Whether the keyspace has a data type, and which one, is fixed at creation.
     pub role: Role,
 }
 
 impl Keyspace {
-    /// How its versions supersede one another.
+    /// The rules by which versions of a key supersede one another.
     #[must_use]
     pub const fn policy(&self) -> Policy {
         let resolver = if self.quarantined { ResolverHash::NOBODY } else { self.resolver_hash };
         Policy { resolver, causal: self.causal, role: self.role }
     }
 
-    /// Values are states of a data type.
+    /// Whether the values are states of a data type (CRDT).
     #[must_use]
     pub const fn typed(&self) -> bool {
         self.policy().typed()
     }
 
-    /// Both have the same data type, in any version, or none has one.
+    /// Whether both keyspaces have the same data type, in any version, or neither has a data type.
     #[must_use]
     pub fn is_of_same_type(&self, other: &Self) -> bool {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether its values may end by themselves. Another rule than the last write's would let what has expired win over
-    /// what is written later, and hide that as well.
+    /// Whether values may have a lifetime (TTL). A resolver other than `lww` could let an expired value win over a
+    /// later write, and so hide that write too.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
         self.purges() || self.causal && !self.typed()
     }
 
-    /// Whether its tombstones go once they are sealed: where the last write wins, one holds back nothing but what was
-    /// stamped before it. A plugin's resolver has a version in its name.
+    /// Whether tombstone GC applies to the keyspace. Only with `lww` does a tombstone hide nothing but earlier
+    /// timestamps. A plugin can't pass for `lww`, because its name includes a version.
     #[must_use]
     pub fn purges(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
     }
 
-    /// Checks the definition against itself and a ring of `width` owners.
+    /// Checks that the definition is consistent, and fits a ring with `width` owners per partition.
     ///
     /// # Errors
     /// [`Refusal::Invalid`] with the offending value.
@@ -188,18 +185,18 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        // What expired on one owner could come back with a state that was built on it.
+        // A value that expired on one owner could come back in a state that was derived from it.
         if self.typed() && (!self.causal || ttl_ms != 0) {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }
-        // What a reader was shown in their place could not take it.
+        // Without a context, a client's write of the merged value could not replace the siblings.
         if self.role == Role::Merger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
             ));
         }
-        // It would have a say in what comes after its end.
+        // An expired value would still take part in later conflicts.
         if self.role == Role::Settler && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \
@@ -239,7 +236,7 @@ impl Addresses {
         [("client", &self.client), ("peer", &self.peer), ("http", &self.http)]
     }
 
-    /// An address that both listen on.
+    /// Returns an address that `self` and `other` have in common.
     pub(super) fn shared_with<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let taken = other.all().map(|(_, address)| address);
         self.all().into_iter().map(|(_, address)| address).find(|address| taken.contains(address))
@@ -260,7 +257,7 @@ pub(super) fn check_zone(node: NodeId, zone: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// `host:port` with a port that can be connected to.
+/// Whether `address` is `host:port` with a port other than zero.
 fn is_address(address: &str) -> bool {
     address.len() <= ADDRESS_BYTES_MAX
         && address.bytes().all(|b| b.is_ascii_graphic())

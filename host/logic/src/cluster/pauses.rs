@@ -1,5 +1,7 @@
-//! The quarantine of a plugin that failed too often. The first one ends by itself, so that a passing trouble needs no
-//! operator. The next one lasts until an operator releases the plugin.
+//! Temporary quarantine (a pause) of a plugin that failed too often.
+//!
+//! The first quarantine ends automatically, so that a transient fault needs no operator. The next one lasts until an
+//! operator releases the plugin.
 
 use super::{Applied, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
@@ -7,12 +9,12 @@ use crate::port::ResolverHash;
 use alloc::format;
 
 impl State {
-    /// Plugins whose quarantine ends by itself, and since which epoch they are in it.
+    /// The plugins in a temporary quarantine, each with the epoch in which it began.
     pub fn paused(&self) -> impl Iterator<Item = (ResolverHash, Epoch)> + '_ {
         self.pauses.iter().map(|(hash, since)| (*hash, *since)).filter(|(hash, since)| self.is_paused(*hash, *since))
     }
 
-    /// Whether the quarantine of a plugin ends by itself.
+    /// Whether the plugin is in a temporary quarantine.
     #[must_use]
     pub fn ends_by_itself(&self, hash: ResolverHash) -> bool {
         self.pauses.get(&hash).is_some_and(|since| self.is_paused(hash, *since))
@@ -39,7 +41,7 @@ impl State {
         self.unquarantine(hash)
     }
 
-    /// An operator, or a broken law, stops the plugin until an operator releases it.
+    /// Quarantines a plugin until an operator releases it. This replaces a temporary quarantine.
     pub(super) fn stop_plugin(&mut self, hash: ResolverHash, node: NodeId, reason: &str) -> Result<Applied, Refusal> {
         let paused = self.ends_by_itself(hash);
         let pause = self.plugins.get_mut(&hash).filter(|_| paused).and_then(|plugin| plugin.quarantine.take());
@@ -50,7 +52,7 @@ impl State {
         applied
     }
 
-    /// An operator lets the plugin run again: its next quarantine may end by itself.
+    /// Ends a quarantine on an operator's request. The plugin's next quarantine can be temporary again.
     pub(super) fn release_plugin(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
         let applied = self.unquarantine(hash)?;
         self.pauses.remove(&hash);

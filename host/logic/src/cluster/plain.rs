@@ -1,5 +1,6 @@
-//! Reads an entry within a signed one, which is never signed itself: bytes that say so would be read by a call within a
-//! call for every three of them, until the stack ends and the process with it.
+//! Deserializes the entry inside an [`Entry::Signed`], and rejects a nested `Signed` entry.
+//!
+//! Without this check, every three bytes of input could add a level of recursion, until the stack overflows.
 
 use super::Entry;
 use alloc::boxed::Box;
@@ -8,12 +9,12 @@ use core::marker::PhantomData;
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
-/// For `deserialize_with`.
+/// Deserializes any entry except [`Entry::Signed`]. Used with serde's `deserialize_with`.
 pub(super) fn entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Entry>, D::Error> {
     Entry::deserialize(Plain(deserializer)).map(Box::new)
 }
 
-/// Reads what `D` reads, but for an [`Entry::Signed`].
+/// Wraps the deserializer `D`, and fails on the variant [`Entry::Signed`].
 struct Plain<D>(D);
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Plain<D> {
@@ -66,7 +67,7 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for PlainAccess<A> {
     type Variant = A::Variant;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, A::Variant), A::Error> {
-        // The log is written in a form that numbers the kinds.
+        // The epoch log uses postcard, which encodes a variant as its index.
         let (number, rest) = self.data.variant_seed(PhantomData::<u32>)?;
         if Some(number as usize) == self.signed {
             return Err(A::Error::custom("an entry can't be signed twice"));

@@ -1,4 +1,4 @@
-//! What a change would do, shown before it is asked for.
+//! Dry runs: computes which partitions a change would move, before an operator requests it.
 
 use super::change::Wish;
 use super::{Copies, Keyspace, Refusal, State};
@@ -7,47 +7,42 @@ use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// What a change would do. Nothing of it is agreed on yet.
+/// The expected effect of a change. Nothing of it is in the epoch log yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The epoch that it was made in: whoever asks for the change passes it on, and is refused if something has changed
-    /// since.
+    /// The epoch in which the plan was made. A request that carries it is refused if the epoch has changed since.
     pub epoch: Epoch,
-    /// Copies per key that the figures count: those of the keyspace that has most, or of the one that changes.
+    /// The N that the counts refer to: that of the altered keyspace, or else the largest N of all keyspaces.
     pub copies: u8,
-    /// Partitions of which at least one copy is made anew.
+    /// Number of partitions that at least one node must fetch.
     pub partitions: u32,
-    /// Copies of partitions that are made anew, of `partitions of the cluster * copies`.
+    /// Number of partition copies that must be fetched, out of `slots`.
     pub moved: u32,
-    /// All copies.
+    /// Total number of partition copies: the number of partitions times `copies`.
     pub slots: u32,
-    /// Each node that owns something before or after, by id.
+    /// The load of each node that owns a partition before or after the change, sorted by node id.
     pub loads: Vec<Load>,
-    /// Each copy that is made anew: partition by partition, who gains and who loses.
+    /// The gaining and losing nodes of each partition that has any.
     pub moves: Vec<Move>,
 }
 
-/// What one node owns before and after a change, partitions.
+/// The number of partitions that one node owns before and after a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Load {
-    /// Who.
     pub node: NodeId,
-    /// What it owns now.
     pub before: u32,
-    /// What it would own.
     pub after: u32,
-    /// What it would fetch from others.
+    /// Number of partitions that the node would fetch.
     pub gains: u32,
-    /// What it would hand over.
+    /// Number of partitions that the node would give up.
     pub loses: u32,
 }
 
 impl State {
-    /// What these wishes would do, together with what was asked for before and has not begun. Takes a while for large
-    /// clusters.
+    /// Plans these requests, together with earlier requests whose change has not begun. Slow for large clusters.
     ///
     /// # Errors
-    /// The [`Refusal`] that asking for them would meet.
+    /// The [`Refusal`] that the epoch log would return for the requests.
     pub fn plan(&self, wishes: &[Wish]) -> Result<Plan, Refusal> {
         let mut then = self.clone();
         for wish in wishes {
@@ -57,11 +52,11 @@ impl State {
         Ok(self.compare((self.latest_ring()?, copies), (&then.solve()?, copies)))
     }
 
-    /// What another definition of a keyspace would do to its copies, in the same way: the figures count that keyspace
-    /// alone. Where its copies need a wider ring, that comes first, and is part of the plan.
+    /// Plans the new definition of a keyspace. The counts refer to this keyspace alone. If the new N needs a wider
+    /// ring, the plan includes that change.
     ///
     /// # Errors
-    /// The [`Refusal`] that asking for it would meet.
+    /// The [`Refusal`] that the epoch log would return for the definition.
     pub fn plan_keyspace(&self, keyspace: &Keyspace) -> Result<Plan, Refusal> {
         let mut then = self.clone();
         then.alter_keyspace(keyspace)?;
@@ -72,7 +67,7 @@ impl State {
         Ok(self.compare((old, before), (solved.as_ref().unwrap_or(old), keyspace.copies())))
     }
 
-    /// The table as it is when the change under way has ended.
+    /// The ring that is in force after the running change, if any, has ended.
     fn latest_ring(&self) -> Result<&Ring, Refusal> {
         let ring = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))

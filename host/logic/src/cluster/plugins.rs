@@ -1,9 +1,12 @@
-//! Plugins that were uploaded: which code there is, which members have it, and whether keyspaces may use it.
+//! The plugin registry: which plugins are installed, which members have them, and whether keyspaces may use them.
 //!
-//! A plugin is its code: everything here goes by the hash, names are for people. It is *announced* by the node that
-//! took the upload, *held* by every member that has fetched, checked and compiled it, *armed* at the epoch in which the
-//! last member said so, and *quarantined* when it failed too often: then its keyspaces keep all versions, on all nodes
-//! alike, until somebody releases it or they get another resolver.
+//! A plugin is identified by its content hash; its name is only for display and lookup. It goes through these stages:
+//!
+//! - *Installed* by the node that received the upload.
+//! - *Held* by each member that has fetched, validated and compiled it.
+//! - *Armed* once all living members hold it.
+//! - *Quarantined* if it fails too often. All nodes then keep all versions in its keyspaces, until the quarantine ends
+//!   or the keyspaces get another resolver.
 
 use super::names::{AT, check_name, check_version, full_name};
 use super::{Applied, Entry, Keyspace, Refusal, Standing, State};
@@ -15,42 +18,41 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Most plugins of one cluster: every member holds the code of each.
+/// Maximum number of installed plugins. Every member stores each of them.
 pub const PLUGINS_MAX: usize = 64;
-/// Longest reason of a quarantine, bytes.
+/// Maximum length of the reason for a quarantine, in bytes.
 pub const REASON_BYTES_MAX: usize = 1_024;
-/// Code that was uploaded.
+/// An installed plugin.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Plugin {
-    /// What it calls itself.
+    /// The name that the plugin declares.
     pub name: String,
-    /// Its version: a name and a version are one code, until it is removed.
+    /// A name and a version identify one content hash until the plugin is removed.
     pub version: String,
-    /// Its size.
+    /// Size of the WebAssembly component.
     pub bytes: u64,
-    /// What it is.
     pub role: Role,
-    /// Members that have it, checked and compiled.
+    /// The members that have fetched, validated and compiled the plugin.
     pub holders: BTreeSet<NodeId>,
-    /// All members had it: keyspaces may use it from then on.
+    /// The epoch in which all living members had the plugin. Keyspaces may use it from then on.
     pub armed: Option<Epoch>,
-    /// It must not run.
+    /// Set while the plugin must not run.
     pub quarantine: Option<Quarantine>,
 }
 
 /// Why a plugin must not run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quarantine {
-    /// Who said so.
+    /// The member that reported the failure.
     pub node: NodeId,
-    /// What it saw.
+    /// Description of the failure.
     pub reason: String,
-    /// Since when.
+    /// The epoch in which the quarantine began.
     pub since: Epoch,
 }
 
 impl Plugin {
-    /// `name@version`: how keyspaces call it.
+    /// `name@version`, by which keyspaces refer to the plugin.
     #[must_use]
     pub fn full_name(&self) -> String {
         full_name(&self.name, &self.version)
@@ -58,7 +60,7 @@ impl Plugin {
 }
 
 impl State {
-    /// A plugin by `name@version`, or by its name alone where there is just one of it.
+    /// Finds a plugin by `name@version`, or by its name alone if only one version is installed.
     #[must_use]
     pub fn plugin(&self, name: &str) -> Option<(ResolverHash, &Plugin)> {
         let fits = |plugin: &Plugin| plugin.name == name || plugin.full_name() == name;
@@ -67,14 +69,14 @@ impl State {
         all.next().is_none().then_some((*first.0, first.1))
     }
 
-    /// Members that a plugin waits for before it is armed, or that came later and do not have it yet.
+    /// The living members that do not have the plugin yet. This includes members that joined after it was armed.
     #[must_use]
     pub fn plugin_waits(&self, plugin: &Plugin) -> Vec<NodeId> {
         let members = self.members.iter().filter(|(_, member)| member.standing != Standing::Dead);
         members.map(|(node, _)| *node).filter(|node| !plugin.holders.contains(node)).collect()
     }
 
-    /// Names of the keyspaces that a plugin settles.
+    /// Names of the keyspaces that use a plugin as their resolver or data type.
     #[must_use]
     pub fn plugin_keyspaces(&self, plugin: ResolverHash) -> Vec<String> {
         let uses = self.keyspaces.values().filter(|keyspace| keyspace.resolver_hash == plugin);
@@ -171,7 +173,7 @@ impl State {
         }
         let since = Epoch(self.epoch.0 + 1);
         let plugin = self.known_plugin(hash)?;
-        // Whoever says so first is remembered; the others have seen the same.
+        // Keep the first report. Later reports from other members describe the same fault.
         if plugin.quarantine.is_none() {
             plugin.quarantine = Some(Quarantine { node, reason: reason.to_string(), since });
             self.ask(hash, false);
@@ -188,7 +190,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Whether the keyspaces of a plugin ask it.
+    /// Sets or clears the `quarantined` flag of all keyspaces that use a plugin.
     fn ask(&mut self, hash: ResolverHash, asked: bool) {
         for keyspace in self.keyspaces.values_mut().filter(|keyspace| keyspace.resolver_hash == hash) {
             keyspace.quarantined = !asked;
@@ -199,11 +201,11 @@ impl State {
         self.plugins.get_mut(&hash).ok_or_else(|| Refusal::PluginUnknown(format!("{hash:?}")))
     }
 
-    /// Whether the resolver of a keyspace may settle its conflicts. `current`: what does so now.
+    /// Checks that a keyspace may use the resolver that it names. `current` is the resolver that the keyspace has now.
     pub(super) fn check_resolver(&self, keyspace: &Keyspace, current: Option<ResolverHash>) -> Result<(), Refusal> {
         let (name, hash) = (&keyspace.resolver, keyspace.resolver_hash);
         let Some(plugin) = self.plugins.get(&hash) else {
-            // What is part of every node needs no upload; what was removed meanwhile does.
+            // A built-in resolver needs no upload. A name with a version refers to a plugin that is not installed.
             return if name.contains(AT) { Err(Refusal::PluginUnknown(name.clone())) } else { Ok(()) };
         };
         let full_name = plugin.full_name();
@@ -237,13 +239,15 @@ impl State {
         Ok(())
     }
 
-    /// The keyspace as it is stored: whether its resolver is quarantined is not for its author to say.
+    /// Returns the keyspace with `quarantined` taken from its plugin. The value in the entry is ignored.
     pub(super) fn judged(&self, keyspace: &Keyspace) -> Keyspace {
         let plugin = self.plugins.get(&keyspace.resolver_hash);
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
 
-    /// Arms what all members hold by now: somebody has said so, or somebody who did not has left. Gives their names.
+    /// Arms the plugins that all living members have, and returns their names.
+    ///
+    /// A plugin becomes ready when the last member reports it, or when a member that lacks it leaves.
     pub(super) fn arm_plugins(&mut self) -> Vec<String> {
         let gone = |plugin: &Plugin| plugin.holders.iter().any(|node| !self.members.contains_key(node));
         if self.plugins.values().any(gone) {
@@ -268,7 +272,7 @@ impl State {
         names
     }
 
-    /// The text of an entry about plugins for the history, taken before the entry is applied; `None` for other entries.
+    /// The history text of a plugin entry; `None` for other entries. Call this before the entry is applied.
     pub(super) fn tells_of_plugin(&self, entry: &Entry) -> Option<String> {
         let named = |hash: &ResolverHash| self.plugins.get(hash).map(Plugin::full_name);
         Some(match entry {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// Why an entry of the epoch log changes nothing. The state is as before.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The entry does not fit the current state of the cluster or the node.
+    /// The entry does not fit the current state, for example because it is late, early or a duplicate.
     #[error("{0}")]
     Order(String),
     /// Another data directory has this node id.
@@ -18,13 +18,11 @@ pub enum Refusal {
         "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
     )]
     IdTaken {
-        /// The id.
         node: NodeId,
     },
     /// Another process opened the same data directory later.
     #[error("another process has opened the data directory of {node} since, so this process must stop")]
     Superseded {
-        /// The owner of the directory.
         node: NodeId,
     },
     /// The node left the cluster.
@@ -33,23 +31,19 @@ pub enum Refusal {
          node id"
     )]
     Removed {
-        /// The node that left.
         node: NodeId,
     },
-    /// The data directory is an old copy of what it was.
+    /// The data directory is an old copy, such as a restored backup.
     #[error(
         "the data directory of {node} is an old copy: the node has run since the copy was made. It would bring back \
          values that were overwritten or deleted since. Start with an empty data directory and a new node id, and let \
          that node replace {node}"
     )]
     RolledBack {
-        /// The owner of the directory.
         node: NodeId,
     },
-    /// No such member.
     #[error("there is no member {node}; `mks node list` shows the members")]
     NodeUnknown {
-        /// The id that is not known.
         node: NodeId,
     },
     /// The configuration has changed since the plan was made.
@@ -57,19 +51,16 @@ pub enum Refusal {
     Stale {
         /// The epoch of the plan.
         seen: Epoch,
-        /// The epoch now.
+        /// The current epoch.
         now: Epoch,
     },
-    /// The definition contradicts itself or the cluster.
+    /// The entry is inconsistent, exceeds a limit, or contradicts the cluster's configuration.
     #[error("{0}")]
     Invalid(String),
-    /// A keyspace of that name exists.
     #[error("a keyspace named {0:?} exists already; `mks keyspace alter` changes it")]
     KeyspaceExists(String),
-    /// No keyspace of that name.
     #[error("there is no keyspace named {0:?}; `mks keyspace list` shows those that exist")]
     KeyspaceUnknown(String),
-    /// No such plugin.
     #[error("there is no plugin {0}; `mks plugin list` shows those that exist, `mks plugin install` adds one")]
     PluginUnknown(String),
     /// A plugin with this name and version, but other content, is installed.
@@ -83,12 +74,12 @@ pub enum Refusal {
         /// The content hash of the installed plugin.
         hash: ResolverHash,
     },
-    /// Keyspaces use the plugin.
+    /// The plugin can't be removed, because keyspaces use it.
     #[error("{plugin} is the plugin of keyspace {}; alter it to another plugin first", keyspaces.join(", "))]
     PluginUsed {
         /// `name@version`.
         plugin: String,
-        /// Names of the keyspaces that use it.
+        /// Names of the keyspaces that use the plugin.
         keyspaces: Vec<String>,
     },
     /// Not all members have the plugin.
@@ -96,7 +87,7 @@ pub enum Refusal {
     PluginNotArmed {
         /// `name@version`.
         plugin: String,
-        /// The members that do not have it yet.
+        /// The members that do not have the plugin yet.
         waits: Vec<NodeId>,
     },
     /// The plugin failed too often, and is stopped on all nodes.
@@ -104,7 +95,7 @@ pub enum Refusal {
     PluginQuarantined {
         /// `name@version`.
         plugin: String,
-        /// What failed.
+        /// The failure that caused the quarantine.
         reason: String,
     },
     /// The author of a change has lost the right to make it.
@@ -118,7 +109,6 @@ pub enum Refusal {
         listed(waits)
     )]
     NameHeld {
-        /// The name.
         keyspace: String,
         /// The members that have not applied the drop.
         waits: Vec<NodeId>,
@@ -126,7 +116,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// `node` says that it listens on an address of another member.
+    /// The refusal for a `node` that claims an address of the member `other`.
     #[must_use]
     pub fn address_taken(node: NodeId, address: &str, other: NodeId) -> Self {
         Self::Invalid(format!("{node} and {other} have the same address, {address}; give each node its own"))

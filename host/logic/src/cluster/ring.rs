@@ -1,34 +1,36 @@
-//! The explicit table partition -> owners, and the solver that fills it.
+//! The ring, an explicit assignment of partitions to owners, and the solver that computes it.
 //!
-//! # What a good table is
+//! A *slot* is one position in one partition's list of owners.
 //!
-//! 1. **Spread.** The owners of a partition lie in different zones. Where there are fewer zones than owners, the
-//!    zones' counts differ by at most one (as far as small zones have the nodes). The same holds for every prefix of
-//!    the list, because a keyspace of `n` owners uses the first `n` of them.
-//! 2. **Balanced.** A node owns a share in proportion to its weight, rounded up or down; every prefix is balanced as
-//!    well as the owner sets allow, so that the first owners are. Spread is stronger: a small zone that every
-//!    partition needs carries all of them, and only what is left over follows the weights.
-//! 3. **Still.** What can stay where it was does. Adding a node moves what that node shall own, and no more.
-//! 4. **Scattered.** A node shares its partitions with as many others as it can, so that a lost node is rebuilt
-//!    from many and no two lost nodes hurt much. What the opposite would buy, fewer sets of nodes whose loss together
-//!    loses data (Cidon et al., "Copysets", 2013), is bought with fewer partitions: there are no more sets than those.
+//! # Goals
 //!
-//! # How
+//! 1. **Zone spread.** The owners of a partition are in different zones. With fewer zones than owners, the counts per
+//!    zone differ by at most one, as far as small zones have enough nodes. This holds for every prefix of the list,
+//!    because a keyspace with N = `n` uses the first `n` owners.
+//! 2. **Balance.** A node's share is proportional to its weight, rounded up or down. Every prefix is balanced as well
+//!    as the owner sets allow. Zone spread has priority: a small zone that every partition needs gets all partitions,
+//!    and only the remaining slots follow the weights.
+//! 3. **Minimal movement.** A slot keeps its owner if possible. Adding a node moves only that node's share.
+//! 4. **Scatter.** A node shares partitions with as many other nodes as possible. So a lost node is rebuilt from many
+//!    sources, and the loss of any two nodes affects few partitions. To have fewer sets of nodes whose joint failure
+//!    loses data (Cidon et al., "Copysets", 2013), use fewer partitions: each partition is one such set.
 //!
-//! The exact answer is a minimum-cost flow (partition -> zone -> node), as in Garage, but 16,384 partitions and 1,000
-//! nodes make 16 million edges. This problem has more structure than a general flow, and that is enough:
+//! # Algorithm
 //!
-//! - `share`: how much each zone and node shall own is a water level: raise one level, let every zone and node stop
-//!   at its cap, until the slots are used up. Integers by largest remainder, where what a node already holds decides
-//!   first: rounding alone never moves data.
-//! - `place`: without a previous table, partitions are dealt one by one to whoever has the largest part of its share
-//!   left; a zone or node that must be in every remaining partition goes first. That rule alone keeps the rest
-//!   solvable (the Gale-Ryser theorem for degrees that differ by one). With a previous table, whoever has too
-//!   much hands slots to whoever has too little; the few that find no direct taker go along a shortest chain of takers
-//!   (an augmenting path of that flow), first along slots that move anyway, then along any.
-//! - `order`: who comes first. Positions only change within a partition, along the same kind of chain.
+//! The exact solution is a minimum-cost flow (partition -> zone -> node), as in Garage. But 16,384 partitions and 1,000
+//! nodes make 16 million edges, so the solver uses the structure of the problem instead:
 //!
-//! Nothing here depends on the order of the candidates, on a clock, or on a random number: ties fall by hash.
+//! - `share` computes the quota of each zone and node by water-filling: one level rises until all slots are used, and
+//!   each zone and node stops at its cap. Quotas are rounded by largest remainder. What a node already owns decides
+//!   first, so rounding alone never moves data.
+//! - `place` chooses the owners. Without a previous ring, it assigns each partition greedily to the nodes with the
+//!   largest unfilled fraction of their quota. A zone or node that must be in every remaining partition goes first,
+//!   which keeps the rest solvable (the Gale-Ryser theorem for degrees that differ by one). With a previous ring, nodes
+//!   above their quota give slots to nodes below it. The few slots without a direct taker move along shortest
+//!   augmenting paths, which prefer slots that move anyway.
+//! - `order` balances the positions by swaps within partitions, also along augmenting paths.
+//!
+//! The result depends on no clock, no random number and not on the order of the candidates. Hashes break ties.
 
 mod share;
 mod order;
@@ -42,134 +44,120 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use share::Layout;
 
-/// The widest table. Five owners outlive two lost ones with majority quorums, and nobody runs more copies of data in
-/// one cluster; every further position would cost each node a fifth more of the table for no keyspace.
+/// Maximum number of owners per partition. With majority quorums, five owners tolerate two failures, and more copies in
+/// one cluster are unusual. Each further position would enlarge every node's ring by a fifth.
 pub const RING_WIDTH_MAX: u8 = 5;
 
-/// Partitions are at most 2^14: with them each of 1,000 nodes owns about 80 slots, and the table stays under 1 MiB.
+/// A ring has at most 2^14 partitions. Each of 1,000 nodes then owns about 80 slots, and the ring stays under 1 MiB.
 pub const PARTITION_BITS_MAX: u8 = 14;
 
-/// Most nodes that one table is made for.
+/// Maximum number of nodes in a ring.
 pub const CANDIDATES_MAX: usize = 1_024;
 
-/// Highest weight of a node, so that sums stay far from overflow.
+/// Maximum weight of a node. It keeps the total weight far from overflow.
 pub const WEIGHT_MAX: u32 = 10_000;
 
 /// A node that may own partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate<'a> {
-    /// Who.
     pub node: NodeId,
-    /// Nodes of one zone fail together. Empty: a zone of its own.
+    /// Failure domain. Empty: the node is its own zone.
     pub zone: &'a str,
-    /// Share of the data relative to the others: 1 to [`WEIGHT_MAX`].
+    /// Share of the data relative to the other nodes, from 1 to [`WEIGHT_MAX`].
     pub weight: u32,
 }
 
-/// Who owns what: for each partition an ordered list of distinct owners, as many as the ring is wide.
+/// The partition assignment: an ordered list of `width` distinct owners for each partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Ring {
     width: u8,
     owners: Vec<NodeId>,
 }
 
-/// What changes for one partition between two tables: see [`Ring::diff`].
+/// How the owners of one partition differ between two rings, as returned by [`Ring::diff`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Move {
-    /// Which.
     pub partition: PartitionId,
-    /// Nodes that own it only in the next table.
+    /// Nodes that own the partition only in the next ring.
     pub gains: Vec<NodeId>,
-    /// Nodes that own it only in this one.
+    /// Nodes that own the partition only in the old ring.
     pub loses: Vec<NodeId>,
 }
 
-/// Why there is no table, or why one is refused. Nothing was changed.
+/// Why a ring can't be computed, or fails verification.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RingError {
-    /// The number of partitions makes no sense.
+    /// The number of partition bits is out of range.
     #[error("a ring has 2^1 to 2^{PARTITION_BITS_MAX} partitions, not 2^{0}")]
     Partitions(u8),
-    /// Wider than there are nodes, or than is supported.
+    /// The width is zero, or exceeds the number of nodes or [`RING_WIDTH_MAX`].
     #[error(
         "a ring of {members} nodes has 1 to {} owners per partition, not {width}",
         (*.members).min(usize::from(RING_WIDTH_MAX))
     )]
     Width {
-        /// What was asked for.
         width: u8,
-        /// How many nodes there are.
         members: usize,
     },
     /// Too many nodes.
     #[error("a ring has at most {CANDIDATES_MAX} nodes, not {0}")]
     Members(usize),
-    /// A weight out of bounds.
+    /// A node's weight is out of range.
     #[error("the weight of {node} is {weight}; it must be 1 to {WEIGHT_MAX} (100 is usual)")]
     Weight {
-        /// Whose.
         node: NodeId,
-        /// What it is.
         weight: u32,
     },
     /// A node is listed twice.
     #[error("{0} is listed twice")]
     Twice(NodeId),
-    /// The previous table has another number of partitions, which is fixed at the birth of a cluster.
+    /// The previous ring has another number of partitions. That number is fixed at bootstrap.
     #[error("the ring has {previous} partitions, which can't change to {next}")]
     Resized {
-        /// Partitions of the previous table.
         previous: usize,
-        /// Partitions asked for.
         next: usize,
     },
-    /// The table has another shape than it says.
+    /// The number of slots does not match the ring's partitions and width.
     #[error("the ring has {slots} slots where {expected} were expected")]
     Shape {
-        /// Slots found.
         slots: usize,
         /// Partitions times width.
         expected: usize,
     },
-    /// An owner is no member.
+    /// An owner is not a member.
     #[error("{partition} is assigned to {node}, which is not a member")]
     Stranger {
-        /// Of which partition.
         partition: PartitionId,
-        /// Who.
         node: NodeId,
     },
     /// A partition has one owner twice.
     #[error("{partition} is assigned to {node} twice")]
     Repeated {
-        /// Which partition.
         partition: PartitionId,
-        /// Who.
         node: NodeId,
     },
-    /// The owners of a partition crowd in too few zones.
-    #[error("the owners of {0} lie in fewer zones than they could")]
+    /// The owners of a partition are not spread over as many zones as possible.
+    #[error("the owners of {0} are in fewer zones than they could")]
     Crowded(PartitionId),
     /// A node owns more than its weight allows.
     #[error("{node} owns {slots} slots, its weight allows {allowed}")]
     Unbalanced {
-        /// Who.
         node: NodeId,
-        /// What it owns.
+        /// Number of slots that the node owns.
         slots: u64,
-        /// What it may own.
+        /// Maximum number of slots for the node's weight.
         allowed: u64,
     },
 }
 
 impl Ring {
-    /// Makes a table of 2^`partition_bits` partitions with `width` owners each.
+    /// Computes a ring of 2^`partition_bits` partitions with `width` owners each.
     ///
-    /// `previous` is the table in force, if any: what can stay where it is does. The result depends on the arguments
-    /// alone, and not on the order of `members`. It passes [`Ring::verify`].
+    /// `previous` is the ring in force, if any; as few slots as possible change their owner. The result is
+    /// deterministic, does not depend on the order of `members`, and passes [`Ring::verify`].
     ///
     /// # Errors
-    /// [`RingError`] when the arguments contradict themselves or a bound.
+    /// [`RingError`] if the arguments are inconsistent or exceed a limit.
     pub fn solve(
         partition_bits: u8,
         width: u8,
@@ -179,11 +167,11 @@ impl Ring {
         Self::solve_near(partition_bits, width, members, previous, &BTreeMap::new())
     }
 
-    /// As [`Ring::solve`], where `leftovers` are nodes that may still hold a partition from before: they get it back
-    /// before others do, who would have to fetch all of it.
+    /// Like [`Ring::solve`], but prefers `leftovers` as new owners of a partition. These former owners may still have
+    /// its data, and so need not fetch all of it.
     ///
     /// # Errors
-    /// As [`Ring::solve`].
+    /// [`RingError`] if the arguments are inconsistent or exceed a limit.
     pub fn solve_near(
         partition_bits: u8,
         width: u8,
@@ -201,7 +189,7 @@ impl Ring {
         Ok(Self { width, owners })
     }
 
-    /// Checks a table that somebody else made: its shape, that all owners are members, spread and balance.
+    /// Verifies a ring that another node computed: its size, that all owners are members, zone spread and balance.
     ///
     /// # Errors
     /// The first [`RingError`] found.
@@ -236,7 +224,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The first `n` owners of a partition (fewer where the ring is narrower; none where there is no such partition).
+    /// The first `n` owners of a partition. Fewer if the ring is narrower; none if the partition does not exist.
     #[must_use]
     pub fn owners(&self, partition: PartitionId, n: u8) -> &[NodeId] {
         let width = usize::from(self.width);
@@ -244,7 +232,7 @@ impl Ring {
         self.owners.get(start..start + width.min(usize::from(n))).unwrap_or(&[])
     }
 
-    /// Owners per partition: the most that a keyspace can have.
+    /// Number of owners per partition, which is the largest possible N of a keyspace.
     #[must_use]
     pub const fn width(&self) -> u8 {
         self.width
@@ -261,13 +249,14 @@ impl Ring {
         self.owners.chunks(usize::from(self.width).max(1)).zip(0..).map(|(owners, p)| (PartitionId(p), owners))
     }
 
-    /// Partitions that `node` owns for a keyspace of `n` owners (use [`RING_WIDTH_MAX`] for: in any position).
+    /// Counts the partitions in which `node` is among the first `n` owners. Pass [`RING_WIDTH_MAX`] for any position.
     #[must_use]
     pub fn owned_by(&self, node: NodeId, n: u8) -> usize {
         self.iter().filter(|(_, owners)| owners.iter().take(usize::from(n)).any(|&owner| owner == node)).count()
     }
 
-    /// This table where `stays` says so, and `next` elsewhere; as wide as the narrower one.
+    /// Combines two rings: partitions for which `stays` is true keep their owners, and the others take those of `next`.
+    /// The result has the smaller width.
     #[must_use]
     pub fn blend(&self, next: &Self, stays: impl Fn(PartitionId) -> bool) -> Self {
         let width = self.width.min(next.width);
@@ -275,15 +264,15 @@ impl Ring {
         Self { width, owners: self.iter().flat_map(row).copied().collect() }
     }
 
-    /// What changes from this table to `next`: partitions whose set of owners differs, in order.
+    /// The partitions whose set of owners differs between this ring and `next`, in ascending order.
     ///
-    /// A change of order alone is none. Tables of different size have no diff: partitions that only one of them has
-    /// count as owned by nobody in the other.
+    /// A mere reordering of owners is no difference. A partition that exists in only one ring has no owners in the
+    /// other.
     pub fn diff<'a>(&'a self, next: &'a Self) -> impl Iterator<Item = Move> + 'a {
         self.diff_of(next, u8::MAX)
     }
 
-    /// The same for keyspaces of `n` owners: what a change of order takes out of the first `n`, or into them, moves.
+    /// Like [`Self::diff`], but compares only the first `n` owners. A reordering counts if it changes that set.
     pub fn diff_of<'a>(&'a self, next: &'a Self, n: u8) -> impl Iterator<Item = Move> + 'a {
         let partitions = self.partitions().max(next.partitions());
         (0..partitions).filter_map(move |p| {

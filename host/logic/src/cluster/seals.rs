@@ -1,10 +1,12 @@
-//! Up to where everything is over: what members and owners have said of it, and what follows
+//! The replicated state of tombstone GC: reports of the members, and the GC watermarks that follow from them
 //! (`docs/design/tombstones.md`).
 //!
-//! An epoch is *closed* when every member has said that it is *drained* of it: from then on owners take no late
-//! copies. A partition is *sealed* up to an epoch when all its owners have *confirmed* that they hold what each of them
-//! held when it was closed. Nodes that owned a partition before a change, or were to own it, are *leftovers* of it
-//! until they are rid of what they held.
+//! - An epoch is *closed* when every member has reported that it is *drained* of it. Owners then refuse late copies of
+//!   its writes.
+//! - A partition's *watermark* advances to a closed epoch when all its owners have *confirmed* it. Each owner then has
+//!   every record that the others had when the epoch was closed.
+//! - The old and new owners of a moved partition are its *leftovers*, until they report that they have deleted all data
+//!   that they don't own.
 
 use super::{Change, Refusal, Standing, State};
 use crate::cluster::ring::RING_WIDTH_MAX;
@@ -15,116 +17,116 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// What one member said last, so many times: the least of the epochs may be one that others have left behind.
+/// Number of `Drained` reports kept per member. Closing an epoch may need an older report of a member that is ahead.
 const DRAINED_KEPT: usize = 4;
-/// Closings whose clock is remembered although nobody goes by them yet: an owner may still confirm an earlier one.
+/// Number of recent closed epochs whose clock is kept even if unused, because an owner may still confirm one of them.
 const CLOSINGS_KEPT: usize = 16;
-/// Partitions that one entry may confirm.
+/// Maximum number of partitions that one entry can confirm.
 pub const CONFIRM_MAX: usize = 4_096;
 
-/// Up to where something is over: an epoch, and a clock below all stamps of later epochs.
+/// A bound for tombstone GC: an epoch, and a clock below all timestamps of later epochs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Mark {
-    /// The last epoch that is over.
+    /// The last epoch that the watermark covers.
     pub epoch: Epoch,
-    /// Whatever is stamped in a later epoch lies above it.
+    /// All timestamps of later epochs are higher than this clock.
     pub clock: Hlc,
 }
 
 impl Mark {
-    /// Whether a tombstone of this epoch and stamp holds back nothing any more: whatever lies below it is over too.
+    /// Whether the watermark covers a tombstone with this epoch and timestamp, and so every version that it hides.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
     }
 }
 
-/// See the module's own words.
+/// The progress of tombstone GC in the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Seals {
-    /// The latest words of each member, the last one last.
+    /// The latest `Drained` reports of each member, oldest first.
     drained: BTreeMap<NodeId, Vec<Mark>>,
     closed: Mark,
-    /// The clock of each closing that somebody goes by, or may.
+    /// The clock of each closed epoch that a watermark or a confirmation refers to, or still may.
     clocks: BTreeMap<Epoch, Hlc>,
-    /// Up to where each partition is sealed; it is not, where it is not here.
+    /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     sealed: BTreeMap<PartitionId, Epoch>,
-    /// Owners that are ahead of the seal: up to which closing they have confirmed.
+    /// The closed epoch that each owner has confirmed, if it is later than the partition's watermark.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
-    /// Who may hold something of a partition without owning it.
+    /// The nodes that may store data of a partition without owning it.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
 }
 
-/// What the next seal of a partition waits for.
+/// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Members that have not said that they are drained of any later epoch than the one that is closed.
+    /// Members that have not reported an epoch after the closed one as drained.
     Drained(Vec<NodeId>),
-    /// The change that moves it.
+    /// The end of the change that moves the partition.
     Change,
-    /// Nodes that have not dropped what they had of it.
+    /// Nodes that have not deleted their leftover data of the partition.
     Leftovers(Vec<NodeId>),
-    /// Owners that have not confirmed what is closed.
+    /// Owners that have not confirmed the closed epoch.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// What is closed: owners take no late copies of it.
+    /// The latest closed epoch, with its clock. Owners refuse late copies of writes up to that epoch.
     #[must_use]
     pub fn closed(&self) -> Mark {
         self.seals.closed
     }
 
-    /// Up to where a partition is sealed.
+    /// The GC watermark of a partition.
     #[must_use]
     pub fn sealed(&self, partition: PartitionId) -> Mark {
         let epoch = self.seals.sealed.get(&partition).copied().unwrap_or_default();
         Mark { epoch, clock: self.seals.clocks.get(&epoch).copied().unwrap_or_default() }
     }
 
-    /// The last thing that a member said of itself.
+    /// The latest `Drained` report of a member.
     #[must_use]
     pub fn drained(&self, node: NodeId) -> Mark {
         self.seals.drained.get(&node).and_then(|words| words.last()).copied().unwrap_or_default()
     }
 
-    /// The closing up to which an owner has confirmed a partition.
+    /// The latest closed epoch that an owner has confirmed for a partition.
     #[must_use]
     pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
         let ahead = self.seals.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
         ahead.unwrap_or_else(|| self.sealed(partition).epoch)
     }
 
-    /// Whether an owner may still confirm this closing.
+    /// Whether `epoch` is a closed epoch that an owner can still confirm.
     #[must_use]
     pub fn knows_closing(&self, epoch: Epoch) -> bool {
         self.seals.clocks.contains_key(&epoch)
     }
 
-    /// Who may hold something of a partition without owning it.
+    /// The nodes that may store data of a partition without owning it.
     pub fn leftovers(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         self.seals.leftovers.get(&partition).into_iter().flatten().copied()
     }
 
-    /// The same of all partitions that have any.
+    /// The leftover nodes of every partition that has any.
     pub(super) const fn all_leftovers(&self) -> &BTreeMap<PartitionId, BTreeSet<NodeId>> {
         &self.seals.leftovers
     }
 
-    /// Whether a node is waited for to be rid of what it does not own.
+    /// Whether tombstone GC waits for `node` to delete data that it does not own.
     #[must_use]
     pub fn is_leftover(&self, node: NodeId) -> bool {
         self.seals.leftovers.values().any(|nodes| nodes.contains(&node))
     }
 
-    /// Everybody who owns records of a partition.
+    /// The owners of a partition in any keyspace. All of them must confirm before its watermark advances.
     #[must_use]
     pub fn sealers(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition, self.widest())
     }
 
-    /// Whether the change under way gives the partition other owners, in some keyspace, or gives them other places:
-    /// those say who owns it in keyspaces that are still to come.
+    /// Whether the running change alters any keyspace's N, R or W, or the partition's list of owners. The order of the
+    /// list counts too, because it decides the owners in keyspaces that are created later.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -134,7 +136,7 @@ impl State {
         self.change.as_ref().is_some_and(moves)
     }
 
-    /// What the next seal of a partition waits for.
+    /// What the partition's GC watermark waits for before it can advance.
     #[must_use]
     pub fn awaits(&self, partition: PartitionId) -> Awaited {
         let closed = self.closed().epoch;
@@ -153,7 +155,7 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// Members that must say that they are drained before anything more is closed.
+    /// The members whose `Drained` report is missing before another epoch can be closed.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.standing != Standing::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.seals.closed.epoch)
@@ -162,7 +164,7 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, mark: Mark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // What its process stamps now may lie below the clock of the one before.
+        // A restarted node may assign timestamps below the clock that its previous process reported.
         if member.standing == Standing::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -215,7 +217,7 @@ impl State {
         Ok(())
     }
 
-    /// Seals a partition as far as all its owners have confirmed it.
+    /// Advances a partition's watermark to the latest epoch that all its owners have confirmed.
     fn seal(&mut self, partition: PartitionId) {
         let owners = self.sealers(partition);
         let Some(epoch) = owners.iter().map(|owner| self.confirmed(partition, *owner)).min() else { return };
@@ -246,8 +248,8 @@ impl State {
         Ok(())
     }
 
-    /// A change has begun: what was confirmed of partitions that move counts for nothing, and whoever owns them now, or
-    /// is to own them, may be left with something.
+    /// Voids the confirmations of moving partitions when a change begins, and marks their old and new owners as
+    /// leftovers.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
             let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -257,7 +259,7 @@ impl State {
         }
     }
 
-    /// What the words of all members amount to, after any entry.
+    /// Closes the latest epoch of which all living members are drained. Runs after every applied entry.
     pub(super) fn close(&mut self) {
         self.forget_words_of_others();
         if self.ring.is_none() {
@@ -267,7 +269,7 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| words(node).last().map_or(Epoch(0), |mark| mark.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.seals.closed.epoch) else { return };
-        // What was said of a later epoch says nothing of stamps in that one.
+        // The clock reported for a later epoch is no lower bound for the timestamps right after `epoch`.
         let belongs = |mark: &&Mark| mark.epoch <= epoch;
         let clock = |node: &NodeId| words(node).iter().filter(belongs).map(|mark| mark.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();
@@ -276,7 +278,7 @@ impl State {
         self.seals.forget_clocks();
     }
 
-    /// Members that are none any more have no say.
+    /// Deletes the reports, confirmations and leftover marks of nodes that are no longer members.
     fn forget_words_of_others(&mut self) {
         let gone = |node: &&NodeId| !self.members.contains_key(*node);
         let known = self.seals.drained.keys().chain(self.seals.leftovers.values().flatten());

@@ -1,8 +1,8 @@
-//! Which plugins shadow which keyspaces: they are asked about what the resolver of a keyspace has settled, and decide
-//! nothing ([`crate::replica::shadow`]).
+//! Shadow resolvers: plugins on trial that get the conflicts of a keyspace's resolver but decide nothing
+//! ([`crate::replica::shadow`]).
 //!
-//! A setting goes when the keyspace gets the candidate for its resolver, or one beside which the candidate has no
-//! place, and when the plugin is removed.
+//! A trial ends when the candidate becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or
+//! when the plugin is removed.
 
 use super::{Applied, Keyspace, Quarantine, Refusal, State};
 use crate::model::id::KeyspaceId;
@@ -12,30 +12,30 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A candidate beside the resolver of a keyspace.
+/// The trial of a candidate plugin beside the resolver of a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shadow {
-    /// What settles the keyspace.
+    /// The resolver that decides the keyspace's conflicts.
     pub active: ResolverHash,
-    /// What is asked as well.
+    /// The plugin on trial.
     pub candidate: ResolverHash,
-    /// False: nobody asks it, as one of the two is in quarantine.
+    /// `false` while either plugin is in quarantine. The candidate is not called then.
     pub runs: bool,
 }
 
 impl Shadow {
-    /// The same two.
+    /// Whether both trials have the same active resolver and the same candidate.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (self.active, self.candidate) == (other.active, other.candidate)
     }
 }
 
-/// All candidates, by their keyspaces.
+/// The running trials, by keyspace.
 pub type Shadows = BTreeMap<KeyspaceId, Shadow>;
 
 impl State {
-    /// What shadows what.
+    /// The trial of each keyspace that has a shadow.
     #[must_use]
     pub fn shadowed(&self) -> Shadows {
         let free = |hash: &ResolverHash| self.plugins.get(hash).is_none_or(|plugin| plugin.quarantine.is_none());
@@ -82,7 +82,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// The keyspace was altered: a candidate that has no place beside its resolver goes.
+    /// Ends the trial in an altered keyspace if the candidate can't shadow the new resolver.
     pub(super) fn fit_shadow(&mut self, id: KeyspaceId) {
         let (Some(hash), Some(keyspace)) = (self.shadows.get(&id), self.keyspaces.get(&id)) else { return };
         let fits = self.plugins.get(hash).is_some_and(|p| check_shadow((*hash, "", p.role), keyspace).is_ok());
@@ -92,7 +92,7 @@ impl State {
     }
 }
 
-/// Why a candidate has no place beside the resolver of a keyspace.
+/// Checks that a candidate can shadow the keyspace's resolver. The error is the reason why it can't.
 fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Keyspace) -> Result<(), String> {
     let Keyspace { name, resolver, .. } = keyspace;
     if keyspace.resolver_hash == hash {

@@ -1,21 +1,23 @@
-//! Which members vote in the epoch log: a pure function of the state and of who answers, so that every leader strives
-//! for the same voters.
+//! Selects the Raft voters of the epoch log.
+//!
+//! The selection is a pure function of the state and of which members respond, so every leader aims for the same
+//! voters.
 
 use super::{Member, Standing, State};
 use crate::model::id::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// Most voters of the epoch log. Five outlive two lost ones; more would only make each entry slower.
+/// Maximum number of voters. Five tolerate two failures; more would only slow down each entry.
 pub const VOTERS_MAX: usize = 5;
 
 impl State {
-    /// The next voters, if they differ from the present ones and can be confirmed.
+    /// The next voters, if they differ from the present ones and the change can be committed.
     ///
-    /// A change counts once a majority of the present voters and a majority of the next ones have it. Until then, the
-    /// log takes no other change, so a leader begins one only while both majorities answer.
+    /// Joint consensus needs a majority of the present voters and a majority of the next ones. It blocks other voter
+    /// changes until then, so the leader begins it only while both majorities respond.
     ///
-    /// `follows` says whether a member has nearly the whole log, and `answers` whether the leader has heard from it
-    /// lately.
+    /// `follows` returns whether a member has nearly the whole log. `answers` returns whether the member has responded
+    /// to the leader recently.
     #[must_use]
     pub fn next_voters(
         &self,
@@ -28,16 +30,16 @@ impl State {
         (voters != *voting && majority(voting) && majority(&voters)).then_some(voters)
     }
 
-    /// The voters as they should be, given the present ones and the members that are ready to become one.
+    /// The desired voters, given the present voters and the members that are `ready` to vote.
     ///
-    /// - Two members vote both: the log is then on two disks. From three on the number is odd, because a fourth voter
-    ///   does not let the log survive another lost node.
-    /// - **Silence costs no vote.** A voter stays one until it leaves, is replaced or is declared dead: after a restart
-    ///   of all nodes, a leader with fewer voters could lose the log with its own disk. Only if the number of voters
-    ///   has to fall, because other members left, silent ones lose their vote first.
-    /// - Voters are spread over zones. Where that is equal, present voters are preferred.
-    /// - Members that should leave lose their vote.
-    /// - While the cluster forms, the founder votes alone until all expected members have joined.
+    /// - With two members, both vote, so that the log is on two disks. With more, the number of voters is odd, because
+    ///   a fourth voter tolerates no further failure.
+    /// - **An unresponsive voter keeps its vote** until it leaves, is replaced or is declared dead. Otherwise, after a
+    ///   restart of all nodes, the log could depend on the leader's disk alone. Only if the number of voters must fall,
+    ///   because other members left, do unresponsive voters lose their vote first.
+    /// - Voters are spread over zones. On a tie, present voters are preferred.
+    /// - Leaving members lose their vote.
+    /// - While the cluster forms, the bootstrap node is the only voter until all expected members have joined.
     #[must_use]
     pub fn voters(
         &self,
@@ -76,7 +78,7 @@ impl State {
             *crowd.entry(zone).or_default() += 1;
             voters.insert(node);
         }
-        // Without any member that may vote the log would be lost: then the present voters go on.
+        // If no member is eligible, keep the present voters. The log would be lost otherwise.
         if voters.is_empty() { voting.clone() } else { voters }
     }
 }

@@ -15,7 +15,7 @@ const ROLES_MAX: usize = 256;
 const GRANTS_MAX: usize = 64;
 const TOKENS_MAX: usize = 2_048;
 const REVOKED_MAX: usize = 4_096;
-/// Of users, roles and tokens together: a node writes the whole state after each entry.
+/// Size limit of users, roles and tokens together. It is small because a node writes the whole state after each entry.
 const BYTES_MAX: usize = 256 << 10;
 
 /// One change of [`Access`].
@@ -47,10 +47,9 @@ pub enum AccessChange {
     RestoreKey(u128),
 }
 
-/// Settings of a user. Those that are `None` stay as they are.
+/// Changes to the settings of a user. A setting that is `None` stays as it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UserChange {
-    /// The name of the user.
     pub name: String,
     /// The hash of a new password; `Some(None)` removes the password. Both end all logins.
     pub password: Option<Option<String>>,
@@ -60,9 +59,9 @@ pub struct UserChange {
     pub remove_roles: BTreeSet<String>,
     /// Disabling a user also ends all logins.
     pub disabled: Option<bool>,
-    /// See [`super::RateLimits`].
+    /// New limit per node. Zero removes the limit.
     pub operations_per_second: Option<u64>,
-    /// See [`super::RateLimits`].
+    /// New limit per node. Zero removes the limit.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -190,7 +189,7 @@ impl Access {
         })
     }
 
-    /// About the stored size.
+    /// Estimates the stored size of users, roles and tokens.
     fn bytes(&self) -> usize {
         let names = |names: &BTreeSet<String>| names.iter().map(|name| name.len() + 1).sum::<usize>();
         let password = |user: &User| user.password.as_ref().map_or(0, String::len);
@@ -229,7 +228,7 @@ fn listed<T: fmt::Display>(items: &BTreeSet<T>) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The text for the history and the audit log. It has no hashes.
+/// The text for the history and the audit log. It contains no password or token hashes.
 impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -33,7 +33,7 @@ impl Right {
     pub const ALL: [Self; 8] =
         [Self::Read, Self::Write, Self::Admin, Self::Observe, Self::Operate, Self::Plugins, Self::Backup, Self::Users];
 
-    /// Its name in a grant.
+    /// The right's name in a grant.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -48,7 +48,7 @@ impl Right {
         }
     }
 
-    /// Whether a grant of it names keyspaces.
+    /// Whether the right applies to keyspaces, so that a grant needs a keyspace pattern.
     #[must_use]
     pub const fn is_on_keyspaces(self) -> bool {
         matches!(self, Self::Read | Self::Write | Self::Admin)
@@ -59,7 +59,7 @@ impl Right {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Grant {
     pub(super) right: Right,
-    /// See [`matches_pattern`]. Rights on the cluster have `*`.
+    /// The keyspaces that the grant covers ([`matches_pattern`]). Rights on the cluster have `*`.
     pub(super) pattern: String,
 }
 

@@ -1,16 +1,17 @@
-//! How foca's datagrams look on the wire: varints throughout, so that a whole roster of usual ids fits in one.
+//! The wire format of foca's datagrams. It uses varints, so that a whole member list with typical ids fits one
+//! datagram.
 //!
-//! The version of this format is the version byte of the seal around it.
+//! The version byte of the signed envelope around a datagram is also the version of this format.
 
 use crate::model::id::{Incarnation, NodeId};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
 
-/// A member as foca names it.
+/// The identity of a member in foca.
 ///
-/// Incarnations come from the epoch log, so a node that was declared down while alive may not mint one: it counts
-/// `renewal` up instead and rejoins at once under the same incarnation.
+/// Only the epoch log grants incarnations. A live node that was declared down increments `renewal` instead, and rejoins
+/// at once with the same incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -18,11 +19,11 @@ pub(super) struct Identity {
     pub(super) renewal: u32,
 }
 
-/// Rejoins within one incarnation. Identities beyond it are believed by nobody: no honest node comes near.
+/// Maximum number of rejoins within one incarnation. No correct node comes near it, so higher values are rejected.
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
-    /// The name of a member of which only the epoch log has spoken so far.
+    /// The identity of a member that is known only from the epoch log, and not yet from gossip.
     pub(super) const fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self { node, incarnation, renewal: 0 }
     }
@@ -44,7 +45,7 @@ impl foca::Identity for Identity {
     }
 }
 
-/// Why bytes are no datagram.
+/// Why a datagram can't be decoded or encoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum WireError {
     #[error("the datagram ends too early")]
@@ -55,27 +56,27 @@ pub(super) enum WireError {
     UnknownKind(u8),
     #[error("bytes are left over")]
     Trailing,
-    #[error("no room for another item")]
+    #[error("no space for another item")]
     NoRoom,
 }
 
-/// One datagram, read completely before anything of it is believed.
+/// A datagram that is decoded completely before any part of it is used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Datagram {
     pub(super) header: Header<Identity>,
-    /// `None` where the kind of message carries none.
+    /// Piggybacked membership updates; `None` if the datagram ends after the header.
     pub(super) updates: Option<Vec<Member<Identity>>>,
 }
 
 impl Datagram {
-    /// Reads all of `data`.
+    /// Decodes `data`, and fails if bytes are left over.
     pub(super) fn read(mut data: &[u8]) -> Result<Self, WireError> {
         let header = read_header(&mut data)?;
         let updates = if data.is_empty() { None } else { Some(read_updates(&mut data)?) };
         if data.is_empty() { Ok(Self { header, updates }) } else { Err(WireError::Trailing) }
     }
 
-    /// Writes the datagram over whatever `out` holds, in the one form that foca itself would have chosen.
+    /// Replaces the contents of `out` with the datagram, encoded exactly as foca would encode it.
     pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         out.clear();
         write_header(&self.header, out)?;
@@ -91,7 +92,7 @@ impl Datagram {
 
 fn read_updates(data: &mut &[u8]) -> Result<Vec<Member<Identity>>, WireError> {
     let count = data.try_get_u16().map_err(|_| WireError::Truncated)?;
-    // Nothing is reserved by the count: what a datagram can make us hold is bounded by its own bytes.
+    // Don't preallocate from the untrusted count, so that memory use is bounded by the datagram's size.
     let mut updates = Vec::new();
     for _ in 0..count {
         updates.push(read_member(data)?);
@@ -123,7 +124,7 @@ impl foca::Codec<Identity> for Wire {
     }
 }
 
-/// Kinds of messages. foca's `Broadcast` is absent: nothing here sends or understands it.
+/// The tag bytes of foca's message kinds.
 mod kind {
     pub(super) const PING: u8 = 1;
     pub(super) const ACK: u8 = 2;
@@ -135,11 +136,11 @@ mod kind {
     pub(super) const FEED: u8 = 8;
     pub(super) const GOSSIP: u8 = 9;
     pub(super) const TURN_UNDEAD: u8 = 10;
-    /// What foca may name and this wire does not carry.
+    /// Used only in errors: this format neither encodes nor decodes foca's `Broadcast`.
     pub(super) const BROADCAST: u8 = 11;
 }
 
-/// An item under construction: foca's buffers must stay clean when an item does not fit.
+/// A staging buffer for one header or member. An item that does not fit must leave foca's buffer unchanged.
 struct Item {
     bytes: [u8; Self::BYTES_MAX],
     len: usize,
@@ -324,26 +325,26 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_datagram_reads_back(datagram in datagram()) {
+        fn a_datagram_round_trips(datagram in datagram()) {
             let mut bytes = Vec::new();
             datagram.write(&mut bytes).unwrap();
             prop_assert_eq!(Datagram::read(&bytes), Ok(datagram));
         }
 
         #[test]
-        fn a_part_of_a_datagram_is_none(datagram in datagram(), cut in any::<prop::sample::Index>()) {
+        fn a_truncated_datagram_is_rejected(datagram in datagram(), cut in any::<prop::sample::Index>()) {
             let mut bytes = Vec::new();
             datagram.write(&mut bytes).unwrap();
             let header_only = Datagram { updates: None, ..datagram.clone() };
             match Datagram::read(&bytes[..cut.index(bytes.len())]) {
-                // Cut exactly where the updates begin: whole again, as a message without any.
+                // A cut exactly after the header leaves a valid datagram without updates.
                 Ok(read) => prop_assert_eq!(read, header_only),
                 Err(error) => prop_assert_eq!(error, WireError::Truncated),
             }
         }
 
         #[test]
-        fn what_reads_is_never_longer_when_written_again(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn encoding_a_decoded_datagram_never_makes_it_longer(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             if let Ok(datagram) = Datagram::read(&bytes) {
                 let mut again = Vec::new();
                 datagram.write(&mut again).unwrap();
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn an_item_that_does_not_fit_leaves_the_buffer_clean() {
+    fn an_item_that_does_not_fit_leaves_the_buffer_unchanged() {
         let member = Member::alive(Identity::new(NodeId(u64::MAX), Incarnation(u64::MAX)));
         let mut buf = Vec::new().limit(10);
         assert_eq!(write_member(&member, &mut buf), Err(WireError::NoRoom));

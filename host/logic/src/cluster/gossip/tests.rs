@@ -1,4 +1,4 @@
-//! Several memberships, one queue of datagrams, one virtual clock.
+//! Tests of several failure detectors on a simulated network with a virtual clock.
 
 use super::*;
 use alloc::collections::BTreeMap;
@@ -9,18 +9,18 @@ use std::hash::DefaultHasher;
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
 
-/// A dead node must be known by then with the default settings and a handful of nodes.
+/// Deadline for detecting a dead node, with the default settings and a few nodes.
 const NOTICED_WITHIN: u64 = 5 * SECOND / 2;
 
 struct Net {
     now: MonoUs,
     nodes: BTreeMap<NodeId, Membership>,
     members: BTreeMap<NodeId, cluster::Member>,
-    /// Not running: timers and datagrams wait.
+    /// Paused nodes. Their timers and incoming datagrams wait.
     paused: BTreeSet<NodeId>,
-    /// Gone: datagrams vanish.
+    /// Crashed nodes. Datagrams from and to them are dropped.
     dead: BTreeSet<NodeId>,
-    /// Datagrams between these two groups vanish: those in the set, and all others.
+    /// One side of a network partition. Datagrams between these nodes and all others are dropped.
     cut: BTreeSet<NodeId>,
     wire: BTreeMap<(MonoUs, u64), (NodeId, Incarnation, NodeId, Bytes)>,
     sent: u64,
@@ -51,7 +51,7 @@ impl Net {
         net
     }
 
-    /// A new opening of the node's data directory, with the next incarnation.
+    /// Starts or restarts a node with the next incarnation.
     fn open(&mut self, id: NodeId) {
         let highest = self.members.values().map(|m| m.incarnation.0).max().unwrap_or(0);
         let incarnation = Incarnation(highest + 1);
@@ -70,7 +70,7 @@ impl Net {
         self.dead.remove(&id);
     }
 
-    /// Everybody who runs learns the present roster.
+    /// Gives the current member list to all running nodes.
     fn publish(&mut self) {
         let ids: Vec<NodeId> = self.running();
         for id in ids {
@@ -94,7 +94,7 @@ impl Net {
         Now { mono_us: self.now, wall_ms: 0 }
     }
 
-    /// Splitmix: the network's own dice.
+    /// The network's own random number generator (SplitMix64).
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.random;
@@ -122,19 +122,20 @@ impl Net {
             return;
         }
         let (mut out, now) = (Vec::new(), self.clock());
-        // Datagrams of before a restart are dropped with a reason, and that is as it should be.
+        // Ignore the error: datagrams from before a restart are expected to be dropped.
         let _ = self.nodes.get_mut(&to).unwrap().datagram(now, from, incarnation, data, &mut out);
         self.send(to, out);
     }
 
-    /// Lets time pass, event by event.
+    /// Advances the virtual clock by `for_us`, and processes the timers and datagrams in order.
     fn run(&mut self, for_us: u64) {
         let end = self.now + for_us;
         loop {
             let wake = self.running().into_iter().filter_map(|id| Some((self.nodes[&id].next_wake()?, id))).min();
             let paused = &self.paused;
             let arrives = self.wire.iter().find(|(_, (_, _, to, _))| !paused.contains(to)).map(|(key, _)| *key);
-            // Who was late does what is overdue before it reads what came meanwhile: the harder order.
+            // A node that was paused fires its overdue timers before it reads queued datagrams, which is the harder
+            // case.
             let wakes_first =
                 |(at, _): &(MonoUs, NodeId)| *at <= self.now || arrives.is_none_or(|(then, _)| *at <= then);
             if let Some((at, id)) = wake.filter(wakes_first).filter(|(at, _)| *at <= end) {
@@ -153,7 +154,7 @@ impl Net {
         }
     }
 
-    /// Runs until `done`, and says how long it took; fails after `within`.
+    /// Runs until `done` is true, and returns the elapsed time. Panics if that takes longer than `within`.
     fn run_until(&mut self, within: u64, what: &str, done: impl Fn(&Self) -> bool) -> u64 {
         let start = self.now;
         while !done(self) {
@@ -163,7 +164,7 @@ impl Net {
         self.now - start
     }
 
-    /// Every running node sees exactly the running nodes as alive.
+    /// Whether every running node sees exactly the running nodes as alive.
     fn is_true_view(&self) -> bool {
         let running = self.running();
         running
@@ -175,7 +176,7 @@ impl Net {
         self.nodes[&NodeId(viewer)].is_alive(NodeId(other))
     }
 
-    /// A datagram of node 1 to node 2, still on the wire.
+    /// Runs until a datagram from node 1 to node 2 is in flight, and returns a copy of it.
     fn caught(&mut self) -> Bytes {
         loop {
             let found = self.wire.values().find(|(from, _, to, _)| (from.0, to.0) == (1, 2));
@@ -188,7 +189,7 @@ impl Net {
 }
 
 #[test]
-fn all_see_all_alive_and_it_stays_so() {
+fn a_healthy_cluster_sees_all_members_alive() {
     for count in [1, 2, 3, 5, 30] {
         let mut net = Net::new(count, count);
         assert!(net.is_true_view(), "members are presumed alive");
@@ -200,31 +201,31 @@ fn all_see_all_alive_and_it_stays_so() {
 }
 
 #[test]
-fn a_dead_node_is_noticed_in_time() {
+fn a_dead_node_is_detected_in_time() {
     for seed in 0..50 {
         let mut net = Net::new(3, seed);
         net.run(5 * SECOND + seed * 37 * MS);
         net.dead.insert(NodeId(2));
-        net.run_until(NOTICED_WITHIN, "everybody knows that n2 is dead", Net::is_true_view);
+        net.run_until(NOTICED_WITHIN, "all nodes see n2 as dead", Net::is_true_view);
         net.run(5 * SECOND);
         assert!(net.is_true_view());
     }
 }
 
 #[test]
-fn a_member_that_was_never_there_is_noticed_in_time() {
+fn a_member_that_never_ran_is_detected_in_time() {
     let mut net = Net::new(3, 9);
     net.dead.insert(NodeId(2));
-    net.run_until(NOTICED_WITHIN, "everybody knows that n2 is not there", Net::is_true_view);
+    net.run_until(NOTICED_WITHIN, "all nodes see n2 as dead", Net::is_true_view);
 }
 
 #[test]
-fn a_node_that_hung_for_a_while_is_back_under_the_same_incarnation() {
+fn a_node_rejoins_with_the_same_incarnation_after_a_long_pause() {
     for seed in 0..20 {
         let mut net = Net::new(3, seed);
         net.run(5 * SECOND);
         net.paused.insert(NodeId(3));
-        net.run_until(NOTICED_WITHIN, "n3 is taken for dead", |net| !net.sees(1, 3) && !net.sees(2, 3));
+        net.run_until(NOTICED_WITHIN, "n3 is seen as dead", |net| !net.sees(1, 3) && !net.sees(2, 3));
         net.run(20 * SECOND);
         net.paused.clear();
         net.run_until(3 * SECOND, "n3 is back", Net::is_true_view);
@@ -233,7 +234,7 @@ fn a_node_that_hung_for_a_while_is_back_under_the_same_incarnation() {
 }
 
 #[test]
-fn a_short_hang_is_refuted_and_nobody_is_taken_for_dead() {
+fn no_node_is_declared_down_after_a_short_pause() {
     for seed in 0..20 {
         let mut net = Net::new(3, seed);
         net.run(5 * SECOND);
@@ -247,9 +248,9 @@ fn a_short_hang_is_refuted_and_nobody_is_taken_for_dead() {
     }
 }
 
-/// What a node that slept holds of the others is old, not wrong: it must not wake up and declare them dead.
+/// A node that resumes after a pause has only outdated information about the others. It must not declare them dead.
 #[test]
-fn who_slept_takes_nobody_for_dead() {
+fn a_node_that_was_paused_declares_no_other_node_down() {
     for seed in 0..20 {
         let mut net = Net::new(3, seed);
         net.run(5 * SECOND + seed * 23 * MS);
@@ -263,9 +264,9 @@ fn who_slept_takes_nobody_for_dead() {
     }
 }
 
-/// The verdict on a suspect that fell due during the sleep must wait for the answers that came during the sleep.
+/// A suspicion that expired during a pause must wait for the refutations that arrived during that pause.
 #[test]
-fn who_slept_over_a_suspicion_hears_the_suspect_first() {
+fn a_paused_node_reads_refutations_before_a_suspicion_expires() {
     for seed in 0..20 {
         let mut net = Net::new(3, seed);
         net.run(5 * SECOND);
@@ -285,7 +286,7 @@ fn who_slept_over_a_suspicion_hears_the_suspect_first() {
 }
 
 #[test]
-fn who_had_to_rejoin_goes_on_probing() {
+fn a_node_keeps_probing_after_it_rejoins() {
     let mut net = Net::new(2, 1);
     net.run(2 * SECOND);
     let message = forged(&net, Message::TurnUndead, None);
@@ -293,18 +294,18 @@ fn who_had_to_rejoin_goes_on_probing() {
     net.deliver(NodeId(1), one, NodeId(2), &message);
     assert_eq!(net.nodes[&NodeId(2)].swim.identity().renewal, 1);
     net.dead.insert(NodeId(1));
-    net.run_until(NOTICED_WITHIN, "n2 knows that n1 is dead", Net::is_true_view);
+    net.run_until(NOTICED_WITHIN, "n2 sees n1 as dead", Net::is_true_view);
 }
 
 #[test]
-fn a_restart_brings_a_higher_incarnation_and_silences_the_old_one() {
+fn datagrams_of_the_old_incarnation_are_dropped_after_a_restart() {
     let mut net = Net::new(3, 4);
     net.run(5 * SECOND);
     let old = net.nodes[&NodeId(2)].incarnation;
     net.dead.insert(NodeId(2));
-    net.run_until(NOTICED_WITHIN, "n2 is taken for dead", Net::is_true_view);
+    net.run_until(NOTICED_WITHIN, "n2 is seen as dead", Net::is_true_view);
     net.open(NodeId(2));
-    // The log reaches the nodes one after the other.
+    // The nodes apply the epoch log one after the other.
     for id in [2, 1, 3] {
         net.publish_to(NodeId(id));
         net.run(200 * MS);
@@ -316,7 +317,7 @@ fn a_restart_brings_a_higher_incarnation_and_silences_the_old_one() {
 }
 
 #[test]
-fn a_healed_partition_is_found_by_both_sides() {
+fn both_sides_reconnect_after_a_network_partition_heals() {
     for seed in 0..20 {
         let mut net = Net::new(5, seed);
         net.run(5 * SECOND);
@@ -329,7 +330,7 @@ fn a_healed_partition_is_found_by_both_sides() {
 }
 
 #[test]
-fn nodes_that_all_lost_each_other_meet_again() {
+fn nodes_that_see_no_live_member_reconnect() {
     let mut net = Net::new(2, 3);
     net.run(5 * SECOND);
     net.cut.insert(NodeId(1));
@@ -340,7 +341,7 @@ fn nodes_that_all_lost_each_other_meet_again() {
 }
 
 #[test]
-fn loss_of_a_fifth_of_all_datagrams_rarely_flaps_and_leaves_no_trace() {
+fn twenty_percent_packet_loss_rarely_flaps_and_the_view_recovers() {
     let (mut samples, mut wrong) = (0, 0);
     for seed in 0..10 {
         let mut net = Net::new(3, seed);
@@ -351,19 +352,19 @@ fn loss_of_a_fifth_of_all_datagrams_rarely_flaps_and_leaves_no_trace() {
             wrong += usize::from(!net.is_true_view());
         }
         net.loss_percent = 0;
-        net.run_until(4 * SECOND, "all is well without loss", Net::is_true_view);
+        net.run_until(4 * SECOND, "the view is correct without loss", Net::is_true_view);
     }
     assert!(wrong * 50 < samples, "the view was wrong in {wrong} of {samples} samples");
 }
 
 #[test]
-fn who_left_the_roster_is_forgotten_and_not_heard() {
+fn a_removed_member_is_forgotten_and_its_datagrams_are_dropped() {
     let mut net = Net::new(3, 5);
     net.run(5 * SECOND);
     let gone = net.members.remove(&NodeId(3)).unwrap();
     net.publish();
     assert!(!net.sees(1, 3) && !net.sees(2, 3));
-    assert!(!net.sees(3, 1), "who is no member speaks to nobody, and nobody answers it");
+    assert!(!net.sees(3, 1), "a removed node sees no other node as alive");
     assert_eq!(net.nodes[&NodeId(1)].swim.iter_membership_state().count(), 1);
     assert_eq!(net.nodes[&NodeId(3)].swim.iter_membership_state().count(), 0);
     let now = net.clock();
@@ -372,7 +373,7 @@ fn who_left_the_roster_is_forgotten_and_not_heard() {
     assert_eq!(refused, Err(Dropped::Stranger));
     net.members.insert(NodeId(3), gone);
     net.publish();
-    net.run_until(3 * SECOND, "n3 is taken in again", Net::is_true_view);
+    net.run_until(3 * SECOND, "n3 has rejoined", Net::is_true_view);
 }
 
 #[test]
@@ -386,7 +387,7 @@ fn a_member_that_was_never_admitted_is_not_alive() {
 }
 
 #[test]
-fn changes_are_told_once() {
+fn each_liveness_change_is_reported_once() {
     let mut net = Net::new(3, 7);
     let take = |net: &mut Net| net.nodes.get_mut(&NodeId(1)).unwrap().take_changes();
     assert_eq!(take(&mut net), [(NodeId(2), true), (NodeId(3), true)]);
@@ -416,7 +417,7 @@ fn the_same_seed_and_inputs_give_the_same_datagrams() {
 }
 
 #[test]
-fn tables_and_timers_stay_bounded_by_the_roster() {
+fn member_table_and_timers_are_bounded_by_the_member_list() {
     let mut net = Net::new(4, 8);
     net.loss_percent = 60;
     net.run(120 * SECOND);
@@ -427,7 +428,7 @@ fn tables_and_timers_stay_bounded_by_the_roster() {
 }
 
 #[test]
-fn each_reason_to_drop_has_its_case() {
+fn each_kind_of_invalid_datagram_is_dropped_with_its_reason() {
     let mut net = Net::new(3, 2);
     net.run(2 * SECOND);
     let data = net.caught();
@@ -436,7 +437,7 @@ fn each_reason_to_drop_has_its_case() {
     let mut try_at = |to: u64, from: u64, incarnation: Incarnation, data: &[u8]| {
         let mut out = Vec::new();
         let dropped = net.nodes.get_mut(&NodeId(to)).unwrap().datagram(now, NodeId(from), incarnation, data, &mut out);
-        assert!(dropped.is_ok() || out.is_empty(), "what is dropped is not answered");
+        assert!(dropped.is_ok() || out.is_empty(), "a dropped datagram gets no answer");
         dropped
     };
     assert_eq!(try_at(2, 8, one, &data), Err(Dropped::Stranger));
@@ -451,7 +452,7 @@ fn each_reason_to_drop_has_its_case() {
     assert_eq!(try_at(2, 1, one, &data), Ok(()));
 }
 
-/// A datagram that node 1 might send to node 2, with news of our choice.
+/// Builds a datagram from node 1 to node 2 with the given message and updates.
 fn forged(net: &Net, message: Message<Identity>, updates: Option<Vec<foca::Member<Identity>>>) -> Vec<u8> {
     let id = |node: u64| *net.nodes[&NodeId(node)].swim.identity();
     let header = foca::Header { src: id(1), src_incarnation: 0, dst: id(2), message };
@@ -461,7 +462,7 @@ fn forged(net: &Net, message: Message<Identity>, updates: Option<Vec<foca::Membe
 }
 
 #[test]
-fn news_about_strangers_and_other_incarnations_are_not_believed() {
+fn updates_about_non_members_and_other_incarnations_are_ignored() {
     let mut net = Net::new(3, 2);
     net.run(2 * SECOND);
     let at = |node, incarnation| Identity::new(NodeId(node), Incarnation(incarnation));
@@ -483,9 +484,9 @@ fn news_about_strangers_and_other_incarnations_are_not_believed() {
     assert_eq!(node.datagram(now, NodeId(1), one, &stranger, &mut Vec::new()), Err(Dropped::Stranger));
 }
 
-/// However wrong one member is about another, the other's word must count again in the end.
+/// Whatever renewal one member wrongly has for another, the affected member must be able to refute it.
 #[test]
-fn a_renewal_that_never_was_does_not_shut_a_node_out() {
+fn a_node_recovers_from_a_down_update_with_a_false_renewal() {
     for renewal in [1, 1_000, RENEWALS_MAX - 1] {
         let mut net = Net::new(3, 2);
         net.run(2 * SECOND);
@@ -494,12 +495,12 @@ fn a_renewal_that_never_was_does_not_shut_a_node_out() {
         let one = net.members[&NodeId(1)].incarnation;
         net.deliver(NodeId(1), one, NodeId(2), &data);
         assert!(!net.sees(2, 3));
-        net.run_until(4 * SECOND, "n3 is heard again", Net::is_true_view);
+        net.run_until(4 * SECOND, "n3 is seen as alive again", Net::is_true_view);
     }
 }
 
 #[test]
-fn settings_that_cannot_work_do_no_harm() {
+fn invalid_settings_are_clamped_to_workable_values() {
     let zero = GossipSettings {
         probe_period_ms: 0,
         probe_timeout_ms: 0,
@@ -522,7 +523,7 @@ fn settings_that_cannot_work_do_no_harm() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Bytes from a member that lost its mind: no panic, and once it is sane again all is well again.
+    /// Corrupt datagrams from a member cause no panic, and the view recovers when they stop.
     #[test]
     fn garbage_from_a_member_does_no_lasting_harm(
         seed in 0u64..8,
@@ -542,12 +543,12 @@ proptest! {
             net.deliver(NodeId(1), one, NodeId(2), &data);
             net.run(20 * MS);
         }
-        net.run_until(10 * SECOND, "all is well again", Net::is_true_view);
+        net.run_until(10 * SECOND, "the view is correct again", Net::is_true_view);
     }
 
-    /// Two forged datagrams are enough to make foca alone declare a whole cluster dead.
+    /// Without validation, two forged datagrams would make foca declare a whole cluster dead.
     #[test]
-    fn no_stranger_changes_anything(node in 4u64.., incarnation: u64, renewal: u32) {
+    fn a_datagram_from_a_non_member_changes_nothing(node in 4u64.., incarnation: u64, renewal: u32) {
         let mut net = Net::new(3, 1);
         net.run(SECOND);
         let downs = (1..=3).map(|id| foca::Member::down(*net.nodes[&NodeId(id)].swim.identity())).collect();
@@ -555,10 +556,10 @@ proptest! {
         let (now, before) = (net.clock(), format!("{:?}", net.nodes[&NodeId(2)]));
         let target = net.nodes.get_mut(&NodeId(2)).unwrap();
         let mut out = Vec::new();
-        // As a stranger, under any name ...
+        // The authenticated sender is not a member.
         let dropped = target.datagram(now, NodeId(node), Incarnation(incarnation), &data, &mut out);
         prop_assert_eq!(dropped, Err(Dropped::Stranger));
-        // ... and inside, too.
+        // The authenticated sender is a member, but the header names a non-member.
         let id = Identity { node: NodeId(node), incarnation: Incarnation(incarnation), renewal };
         let mut datagram = Datagram::read(&data).unwrap();
         datagram.header.src = id;

@@ -1,7 +1,7 @@
-//! The one ordered queue of everything that is due later.
+//! A single ordered queue for all gossip timers.
 //!
-//! foca must get its timers in order, also when the process was late: timers that run as tasks of their own break its
-//! probe cycle under load. Each kind of timer has one slot, so the queue is bounded by the roster.
+//! foca must get its timers in order, even if the process runs late. Timers that run as separate tasks break its probe
+//! cycle under load. Each kind of timer has one slot, or one per member, so the member list bounds the queue.
 
 use super::codec::Identity;
 use crate::model::id::NodeId;
@@ -9,16 +9,16 @@ use crate::model::time::MonoUs;
 use alloc::collections::BTreeMap;
 use foca::Timer;
 
-/// What is due.
+/// The action of a timer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Due {
-    /// foca asked for it.
+    /// A timer that foca has set.
     Swim(Timer<Identity>),
-    /// Knock at the doors of those who seem dead.
+    /// Send announces to the members that seem dead.
     Announce,
 }
 
-/// One per kind of timer; at equal times the order of this list is the order of delivery, as foca wants it.
+/// The key of a timer. Timers with equal deadlines fire in the order of these variants, as foca requires.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Slot {
     Indirect,
@@ -55,9 +55,10 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Adds `due` at the moment `at`, in place of what its slot held: foca repeats a kind only when the earlier
-    /// timer has become void. The exception is the very same suspicion raised twice: there the earlier date stands,
-    /// else every further failed probe would put off the verdict.
+    /// Schedules `due` for the time `at`, and replaces the timer in its slot. foca sets a timer again only when the
+    /// earlier one is obsolete.
+    ///
+    /// An identical timer keeps its earlier deadline. Otherwise each failed probe would extend a member's suspicion.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {
@@ -86,7 +87,7 @@ impl Timers {
         self.queue.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Drops what was due about a node that is no member any more.
+    /// Cancels the timers of a node that is no longer a member.
     pub(super) fn forget(&mut self, node: NodeId) {
         for slot in [Slot::Suspicion(node), Slot::Forget(node)] {
             if let Some(at) = self.at.remove(&slot) {
@@ -95,7 +96,7 @@ impl Timers {
         }
     }
 
-    /// How many timers wait.
+    /// Number of pending timers.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         debug_assert_eq!(self.queue.len(), self.at.len());
@@ -130,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn timers_come_in_order_and_the_queue_stays_bounded(
+        fn timers_fire_in_order_and_the_queue_stays_bounded(
             set in prop::collection::vec((0u64..1_000, any_due()), 0..300)
         ) {
             let mut timers = Timers::default();
@@ -141,7 +142,7 @@ mod tests {
             let mut last = 0;
             while let Some(at) = timers.next() {
                 prop_assert!(at >= last);
-                prop_assert!(at == 0 || timers.pop(at - 1).is_none(), "nothing comes early");
+                prop_assert!(at == 0 || timers.pop(at - 1).is_none(), "no timer fires early");
                 prop_assert!(timers.pop(at).is_some());
                 last = at;
             }
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn at_the_same_moment_the_indirect_probe_comes_before_the_next_probe() {
+    fn at_equal_deadlines_the_indirect_probe_fires_before_the_next_probe() {
         let mut timers = Timers::default();
         let probe = Due::Swim(Timer::ProbeRandomMember(0));
         let indirect = Due::Swim(Timer::SendIndirectProbe { probed_id: id(1), token: 0 });
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_suspicion_is_not_put_off() {
+    fn a_repeated_suspicion_keeps_its_deadline() {
         let mut timers = Timers::default();
         timers.set(10, suspicion(1, 0));
         timers.set(20, suspicion(1, 0));

@@ -1,4 +1,4 @@
-//! Who comes first: the order of the owners within each partition.
+//! Orders the owners within each partition, so that every position is balanced.
 
 use super::Ring;
 use super::share::Layout;
@@ -6,7 +6,7 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Puts a zone's second owner after the first owner of every zone, and so on; within that by `key`.
+/// Sorts `row` so that a zone's second owner comes after the first owner of every zone, and so on. `key` breaks ties.
 pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64) {
     row.sort_by_key(|&node| (key(node), node));
     let mut ranked: Vec<(usize, u32)> = (0..row.len()).map(|i| (layout.rank(row, i), row[i])).collect();
@@ -16,8 +16,8 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
     }
 }
 
-/// How often each node shall stand in each position (`node * width + position`), given what it owns altogether and
-/// how often it stands there now.
+/// The quota of each node for each position, indexed by `node * width + position`. `quotas` has the total of each node,
+/// and `column` the current counts.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -38,7 +38,7 @@ pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> 
 }
 
 /// Orders the owners of each partition so that every position, and so every prefix, is balanced as well as the owner
-/// sets allow. What stands right stays: with a previous table few partitions change their order.
+/// sets allow. With a previous ring, few partitions change their order.
 pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32]) {
     let width = layout.width;
     let mut column = vec![0u64; layout.nodes.len() * width];
@@ -53,12 +53,12 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// One position of all partitions; those after it are settled, those before it are free.
+/// One position of all partitions. Later positions are final, and earlier positions can still be swapped.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
-    /// Partitions in which each node stands here.
+    /// For each node, the partitions in which it has this position.
     held: Vec<Vec<u32>>,
     quotas: Vec<u64>,
 }
@@ -77,14 +77,15 @@ impl<'a> Column<'a> {
         self.held[node as usize].len() as u64
     }
 
-    /// Swaps owners along shortest chains from nodes that stand here too often to nodes that do too rarely.
+    /// Swaps owners along shortest augmenting paths, from nodes above their quota for this position to nodes below it.
     fn settle(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
             while self.load(node) > self.quotas[node as usize] && self.chain(node) {}
         }
     }
 
-    /// `start` leaves this position in one partition, somebody before it comes here, and so on.
+    /// Frees `start` of this position in one partition, by a path of swaps that ends at a node below its quota. Returns
+    /// `false` if there is no such path.
     fn chain(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -112,8 +113,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The owners before this position that may change places with the one here: of the same zone, or as far down in
-    /// another zone, so that every prefix stays spread.
+    /// The earlier owners of partition `p` that can swap with the owner at this position. They have the same zone or
+    /// the same rank within their zone, so every prefix stays spread.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -124,7 +125,8 @@ impl<'a> Column<'a> {
             .map(move |i| row[i])
     }
 
-    /// `node` comes here in partition `p`, `from` goes where it was.
+    /// Swaps `node` into this position of partition `p`. `from`, which had the position, takes the old position of
+    /// `node`.
     fn swap(&mut self, p: u32, node: u32, from: u32) {
         let start = p as usize * self.layout.width;
         let row = &mut self.table[start..start + self.layout.width];

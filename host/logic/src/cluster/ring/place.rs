@@ -1,4 +1,4 @@
-//! Which nodes own which partition: dealing afresh, or handing over from a previous table.
+//! Chooses the owners of each partition: greedily from scratch, or by rebalancing a previous ring.
 
 use super::share::{Layout, Spread, scatter, urgency};
 use super::{Ring, order};
@@ -8,25 +8,25 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-/// Nobody: a slot that is still open.
+/// Marks a slot that has no owner yet.
 pub(super) const OPEN: u32 = u32::MAX;
 
-/// Questions "may this node own that partition?" that one solve asks at most while it looks for chains of takers: a
-/// few seconds. Beyond it the table is dealt afresh, which is right but moves more.
+/// Maximum number of placement checks in one search for augmenting paths, summed over a solve: a few seconds. Beyond
+/// it, the ring is assigned from scratch, which is valid but moves more data.
 const CHAIN_CHECKS_MAX: u64 = 400_000_000;
 
-/// Nodes that own a partition no more, and may still hold it.
+/// The former owners of each partition that may still have its data.
 type Leftovers = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
-/// Owner sets as `partitions * width` indices of nodes.
+/// Returns the owners of all partitions, as `partitions * width` node indices.
 pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftovers) -> Vec<u32> {
     previous.and_then(|previous| hand_over(layout, previous, leftovers)).unwrap_or_else(|| deal(layout))
 }
 
-/// Deals all partitions afresh.
+/// Assigns all partitions from scratch.
 ///
-/// Everybody's part that is left never exceeds the partitions that are left: whoever reaches that must be in every one
-/// of them, and goes first. So the deal never gets stuck, whoever else is chosen.
+/// Invariant: no remaining quota of a zone or node exceeds the remaining partitions. One that reaches this bound must
+/// be in every remaining partition, and is chosen first. So the greedy choice never gets stuck.
 fn deal(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
@@ -84,7 +84,7 @@ fn deal(layout: &Layout) -> Vec<u32> {
     table
 }
 
-/// Brings the `count` smallest to the front, sorted.
+/// Moves the `count` smallest items to the front, in ascending order.
 fn first<T: Ord>(items: &mut [T], count: usize) {
     if count > 0 && count < items.len() {
         items.select_nth_unstable(count - 1);
@@ -93,7 +93,7 @@ fn first<T: Ord>(items: &mut [T], count: usize) {
     items[..count].sort_unstable();
 }
 
-/// Changes `previous` as little as possible. `None` when chains of takers did not settle everything.
+/// Rebalances `previous` with as few moves as possible. `None` if augmenting paths could not meet all quotas.
 fn hand_over(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
     let mut hand = HandOver::new(layout, previous, leftovers);
     hand.fill_open();
@@ -113,24 +113,24 @@ fn hand_over(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<
     })
 }
 
-/// The state of handing over: a table with open slots and loads that are not yet what they shall be.
+/// The working state of a rebalancing: a slot table that may still have open slots and unmet quotas.
 struct HandOver<'a> {
     layout: &'a Layout,
     spread: Spread,
-    /// `partitions * width` nodes, or [`OPEN`].
+    /// The node index in each of the `partitions * width` slots, or [`OPEN`].
     table: Vec<u32>,
-    /// The same as it was in the previous table: who holds the data now.
+    /// The slots of the previous ring, whose owners have the data now.
     before: Vec<u32>,
-    /// Who else may hold the data of a partition, as (partition, node).
+    /// Former owners that may still have a partition's data, as (partition, node).
     leftovers: BTreeSet<(usize, u32)>,
-    /// Slots of each node.
+    /// The slots that each node owns.
     held: Vec<Vec<u32>>,
-    /// What each node shall hold.
+    /// The number of slots that each node should own.
     quotas: Vec<u64>,
-    /// Slots per node and position, and what that shall be: `node * width + position`.
+    /// The number of slots per node and position, indexed by `node * width + position`. `column_quotas` is the target.
     column: Vec<u64>,
     column_quotas: Vec<u64>,
-    /// Nodes that hold less than they shall.
+    /// Nodes that are below their quota.
     under: Vec<u32>,
     checks: u64,
 }
@@ -174,7 +174,7 @@ impl<'a> HandOver<'a> {
         self.quotas[node as usize]
     }
 
-    /// Gives `slot` to `node`, and takes it from whoever has it.
+    /// Assigns `slot` to `node`, and takes it from its current owner.
     fn give(&mut self, slot: u32, node: u32) {
         let position = slot as usize % self.layout.width;
         let from = core::mem::replace(&mut self.table[slot as usize], node);
@@ -192,7 +192,7 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// May `node` have `slot`, once whoever has it is gone?
+    /// Whether `node` can replace the owner of `slot` without owning the partition twice or violating the zone spread.
     fn may(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -218,7 +218,8 @@ impl<'a> HandOver<'a> {
         open > needed
     }
 
-    /// Would `node` stand right at the place of `slot`, so that no other owner has to change places?
+    /// Whether every prefix of the owner list stays spread over zones with `node` in `slot`, so that no reordering is
+    /// needed.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -227,8 +228,8 @@ impl<'a> HandOver<'a> {
         (0..row.len()).is_sorted_by_key(|i| self.layout.rank(&row, i))
     }
 
-    /// The node that may have `slot`: one that holds the partition, if there is one, and then the one with the largest
-    /// part of its share missing.
+    /// Picks a node below its quota for `slot`. Prefers a node that already has the partition's data, and then the
+    /// largest unfilled fraction of the quota.
     fn taker(&mut self, slot: u32, by_column: bool) -> Option<u32> {
         let width = self.layout.width;
         let (p, position) = (slot as usize / width, slot as usize % width);
@@ -245,7 +246,8 @@ impl<'a> HandOver<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may(slot, node)).max_by_key(key)
     }
 
-    /// Finds takers for the open slots: those who lack this position first, then any.
+    /// Fills the open slots: first with nodes that are below their quota for this position, then with any node below
+    /// quota.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -260,7 +262,7 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// Takes slots from nodes that have too many, and gives them to nodes that have too few.
+    /// Moves slots from nodes above their quota to nodes below it.
     fn unload(&mut self, by_column: bool) {
         let width = self.layout.width;
         for node in 0..self.layout.nodes.len() as u32 {
@@ -268,7 +270,7 @@ impl<'a> HandOver<'a> {
                 continue;
             }
             let mut slots = self.held[node as usize].clone();
-            // Those first whose data somebody still has who lacks some.
+            // Give away first the partitions whose data a node below its quota still has.
             let is_new = |slot: u32| {
                 let partition = slot as usize / width;
                 !self.under.iter().any(|&under| self.leftovers.contains(&(partition, under)))
@@ -289,7 +291,7 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// Settles what found no direct taker. True: everything is settled.
+    /// Moves the remaining slots along augmenting paths. Returns whether all slots are filled and all quotas are met.
     fn chains(&mut self) -> bool {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         loop {
@@ -304,11 +306,11 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// Finds the cheapest chain in which each node takes a slot of the one before it, from an open slot or a node that
-    /// has too many up to one that has too few, and lets them. `None`: there is none, or the search took too long.
+    /// Finds and applies the cheapest augmenting path. `None` if there is no path, or the search exceeded its limit.
     ///
-    /// A step costs one when the taker must fetch data that the giver had: slots that move anyway, and nodes that
-    /// come back to what they held, are free. So this is a search with costs 0 and 1.
+    /// A path starts at an open slot or a node above its quota, and ends at a node below its quota. Each node on it
+    /// takes a slot from its predecessor. A step costs 1 if it causes an additional fetch. Slots that move anyway, and
+    /// nodes that still have the data, cost 0. So this is a 0-1 breadth-first search.
     fn chain(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
         let mut search = Search::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
@@ -341,9 +343,10 @@ impl<'a> HandOver<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Lets other slots go along a chain that was the cheapest, for as long as all of its steps find one at the same
-    /// cost: chains do not become cheaper by those that went before them, and a search for each takes too long where
-    /// thousands of partitions move.
+    /// Moves more slots along the nodes of a cheapest path, while every step finds a slot at the same cost.
+    ///
+    /// The path stays the cheapest, because augmenting never makes another path cheaper. A new search for each slot
+    /// would be too slow when thousands of partitions move.
     fn repeat(&mut self, chain: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = chain.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -369,13 +372,13 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// Whether `node` must fetch the partition of `slot` where who has it now need not.
+    /// Whether giving `slot` to `node` causes a fetch that the slot's current owner does not need.
     fn costs(&self, slot: u32, node: u32) -> bool {
         let giver = self.table[slot as usize];
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// Notes all nodes that may take `slot` and were not reached at that cost before.
+    /// Relaxes the search edges of `slot`: queues each node that can take it at a lower cost than found before.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -390,14 +393,14 @@ impl<'a> HandOver<'a> {
         }
     }
 
-    /// True when `node` holds the partition of `slot`: as an owner in the previous table, or as one before.
+    /// Whether `node` has the data of the slot's partition, as an owner in the previous ring or as a leftover.
     fn had(&self, slot: u32, node: u32) -> bool {
         let partition = slot as usize / self.layout.width;
         let start = partition * self.layout.width;
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// True when the chain that led to `node` touches the partition of `slot` already: each may change once per chain.
+    /// Whether the path to `node` already changes the slot's partition. A path may change each partition only once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -410,15 +413,15 @@ impl<'a> HandOver<'a> {
     }
 }
 
-/// A search over nodes with step costs 0 and 1.
+/// A 0-1 breadth-first search over nodes.
 struct Search {
-    /// Of the cheapest chain so far.
+    /// The cost of the cheapest known path to each node.
     cost: Vec<u32>,
-    /// The slot that the last step of that chain takes.
+    /// The slot that each node takes in the last step of its cheapest path.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
-    /// The cheapest node that has too few slots.
+    /// The node below its quota that has the cheapest path so far.
     found: Option<u32>,
 }
 
@@ -454,14 +457,14 @@ impl Search {
     }
 }
 
-/// One step of a chain: from whom (or [`OPEN`]), to whom, and whether the taker must fetch what the giver has.
+/// One step of an augmenting path: the giver (or [`OPEN`]), the taker, and whether the step causes an additional fetch.
 struct Step {
     from: u32,
     to: u32,
     costs: bool,
 }
 
-/// Opens the slots of owners that the rule for zones does not allow any more: after a change of zones or of width.
+/// Opens the slots whose owners violate the zone spread after a change of zones or of the width.
 fn crowd_out(layout: &Layout, spread: &Spread, table: &mut [u32]) {
     for row in table.chunks_mut(layout.width) {
         loop {

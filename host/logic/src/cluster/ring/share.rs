@@ -1,4 +1,4 @@
-//! How much each zone and node shall own: water levels, and their rounding to whole slots.
+//! Computes the quota of each zone and node by water-filling, and rounds it to whole slots.
 
 use super::{CANDIDATES_MAX, Candidate, PARTITION_BITS_MAX, RING_WIDTH_MAX, RingError, WEIGHT_MAX};
 use crate::model::id::NodeId;
@@ -7,21 +7,21 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Shares are fixed-point numbers with this many fractional bits: integers give every node the same answer.
+/// Fractional bits of a fixed-point share. Integer arithmetic gives the same result on every node.
 const SHARE_BITS: u32 = 32;
-/// Fractions below this are the error of the search for a level, not a part of a slot.
+/// A fraction of a share below this value is a rounding error of the level search, and is ignored.
 const SHARE_NOISE: u64 = 1 << 12;
-/// Levels (slots per unit of weight) need more: they are multiplied by weights.
+/// Fractional bits of a level (slots per unit of weight). Levels need more bits, as they are multiplied by weights.
 const LEVEL_BITS: u32 = 48;
 
-/// The candidates, sorted by node, with what every step of the solver asks about them.
+/// The solver's input: the candidates sorted by node id, with their zones and weights.
 #[derive(Debug)]
 pub(super) struct Layout {
     /// Number of partitions.
     pub(super) partitions: usize,
     /// Owners per partition.
     pub(super) width: usize,
-    /// Sorted.
+    /// Node ids in ascending order. The solver refers to a node by its index in this list.
     pub(super) nodes: Vec<NodeId>,
     /// Zone of each node.
     pub(super) zone_of: Vec<u32>,
@@ -30,12 +30,12 @@ pub(super) struct Layout {
     weights: Vec<u64>,
 }
 
-/// How many owners of one partition (or of a prefix of its list) each zone may and must have.
+/// The minimum and maximum number of owners per zone, for one partition or a prefix of its owner list.
 #[derive(Debug)]
 pub(super) struct Spread {
-    /// At least this many; above zero only where there are fewer zones than owners.
+    /// Minimum per zone. Above zero only if there are fewer zones than owners.
     pub(super) low: Vec<u8>,
-    /// At most this many; one where there are as many zones as owners.
+    /// Maximum per zone. One if there are at least as many zones as owners.
     pub(super) high: Vec<u8>,
     /// Owners beyond the sum of `low`.
     pub(super) extra: usize,
@@ -47,12 +47,12 @@ struct Shares {
     nodes: Vec<u64>,
 }
 
-/// What rounding has to know of one zone or node.
+/// The input of [`apportion`] for one zone or node.
 struct Part {
     share: u64,
-    /// What it must not exceed, slots.
+    /// Upper limit, in slots.
     max: u64,
-    /// What it holds already, slots.
+    /// Number of slots that the zone or node owns already.
     kept: u64,
 }
 
@@ -101,7 +101,7 @@ impl Layout {
         self.zone_of[node as usize] as usize
     }
 
-    /// The rule for the first `prefix` owners: the smallest cap per zone that leaves room for all of them.
+    /// The zone limits for the first `prefix` owners, using the smallest cap per zone that fits all of them.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
         let room = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| room(cap) >= prefix).unwrap_or(prefix);
@@ -109,9 +109,9 @@ impl Layout {
         Spread { low: count(cap - 1), high: count(cap), extra: prefix - room(cap - 1) }
     }
 
-    /// True when the owners, in this order, follow the rule `spread` for their number, and every prefix its own.
+    /// Whether the owners in `row` satisfy `spread`, and every prefix of `row` is spread over zones too.
     ///
-    /// That is the case when a zone's second owner comes after the first owner of every zone, and so on.
+    /// The prefixes are spread if a zone's second owner comes after the first owner of every zone, and so on.
     pub(super) fn is_spread(&self, row: &[u32], spread: &Spread) -> bool {
         let count = |zone: usize| row.iter().filter(|&&node| self.zone(node) == zone).count();
         (0..row.len()).is_sorted_by_key(|i| self.rank(row, i))
@@ -125,7 +125,7 @@ impl Layout {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
 
-    /// The most slots that a verified table may give each node: its share rounded up, or 5 % above it.
+    /// The most slots that a valid ring may give each node: its share rounded up, or 5 % above it if that is more.
     pub(super) fn allowed(&self) -> impl Iterator<Item = u64> {
         self.shares(self.width).nodes.into_iter().map(|share| {
             let up = (share.saturating_sub(SHARE_NOISE) >> SHARE_BITS) + 1;
@@ -133,10 +133,10 @@ impl Layout {
         })
     }
 
-    /// Whole slots per node for the first `prefix` owners of every partition.
+    /// The number of slots that each node should own among the first `prefix` owners of all partitions.
     ///
-    /// `kept` is what each node holds of them already: it decides who is rounded up. `max` is what each node shall
-    /// hold of a longer prefix, if that is decided.
+    /// `kept` is the number of these slots that each node owns already; it decides which nodes are rounded up. `max` is
+    /// each node's quota for a longer prefix, if that is known.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -170,7 +170,8 @@ impl Layout {
         quotas
     }
 
-    /// Water levels for the first `prefix` owners: one for all zones, and one within each zone that hit its bound.
+    /// The exact shares of the first `prefix` owners, by water-filling. All zones have one level, except that a zone at
+    /// its bound gets its own.
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -202,13 +203,13 @@ impl Layout {
     }
 }
 
-/// What a weight gets at a level, up to a cap.
+/// The share of a node with `weight` at `level`, limited to `cap`.
 fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     let share = (level * u128::from(weight)) >> (LEVEL_BITS - SHARE_BITS);
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// The lowest level that is `enough`. At the highest one every node is at its cap.
+/// Binary search for the lowest level that satisfies `enough`. At the highest level, every node is at its cap.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {
@@ -218,10 +219,10 @@ fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     low
 }
 
-/// Rounds shares to whole slots that add up to `total`.
+/// Rounds shares to whole slots that add up to `total` (largest remainder method).
 ///
-/// Everybody gets the whole part. What is left goes first to those who hold more than that already, then by the size of
-/// the fraction; where fractions do not suffice (a maximum bites), to anybody who has room.
+/// Each share is rounded down first. The remaining slots go to parts that already own more than that, and then by the
+/// size of the fraction. If a maximum leaves slots over, they go to any part with free capacity.
 fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     let whole = |part: &Part| (part.share + SHARE_NOISE) >> SHARE_BITS;
     let fraction = |part: &Part| (part.share + SHARE_NOISE) & ((1 << SHARE_BITS) - 1);
@@ -252,14 +253,14 @@ fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     slots
 }
 
-/// A number that looks random and is the same on every node: breaks ties, so that owner sets are scattered.
+/// A deterministic pseudo-random number. It breaks ties, so that the owner sets are scattered.
 pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
     xxh3_64_with_seed(&thing.to_le_bytes(), partition as u64)
 }
 
-/// Sorts those who have the largest part of their share left first, with enough noise to mix neighbours.
+/// The priority of a zone or node for the next slot: the unfilled fraction of its quota, plus noise to mix near ties.
 ///
-/// `left` slots of `share`, both whole. Anybody with nothing left comes last, with zero.
+/// `left` of `share` slots are unfilled. The priority is zero, the lowest, if `left` is zero.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }

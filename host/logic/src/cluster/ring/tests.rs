@@ -57,7 +57,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn any_cluster_gets_a_table_that_verifies(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
+    fn any_cluster_gets_a_ring_that_verifies(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
         let width = width.min(cluster.0.len() as u8);
         let ring = cluster.solve(8, width, None);
         prop_assert_eq!((ring.width(), ring.partitions()), (width, 256));
@@ -83,27 +83,27 @@ proptest! {
     }
 
     #[test]
-    fn what_is_right_stays(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
+    fn solving_an_unchanged_cluster_again_keeps_the_owners(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
         let width = width.min(cluster.0.len() as u8);
         let ring = cluster.solve(8, width, None);
         let again = cluster.solve(8, width, Some(&ring));
         prop_assert_eq!(moved(&ring, &again, width), 0, "the sets of owners");
-        // Their order may still become a little better, which moves data of keyspaces with fewer copies.
+        // The order of the owners may still improve a little, which moves data of keyspaces with a smaller N.
         for n in 1..width {
             let (moved, slots) = (moved(&ring, &again, n), 256 * u64::from(n));
             prop_assert!(moved * 20 <= slots, "{moved} of {slots} slots of the first {n} owners");
         }
     }
 
-    /// Whatever changes (nodes, zones, weights, width), the next table is right.
+    /// The next ring is valid after any change of nodes, zones, weights or width.
     #[test]
-    fn any_change_gives_a_table_that_verifies(old in clusters(), new in clusters(), w in 1u8..=5, v in 1u8..=5) {
+    fn any_change_gives_a_ring_that_verifies(old in clusters(), new in clusters(), w in 1u8..=5, v in 1u8..=5) {
         let ring = old.solve(6, w.min(old.0.len() as u8), None);
         new.solve(6, v.min(new.0.len() as u8), Some(&ring));
     }
 
     #[test]
-    fn adding_a_node_moves_what_it_shall_own(cluster in clusters(), at in 0usize..64) {
+    fn adding_a_node_moves_close_to_the_minimum(cluster in clusters(), at in 0usize..64) {
         prop_assume!(cluster.0.len() > 3);
         let newcomer = cluster.0[at % cluster.0.len()].clone();
         let before = { let mut c = cluster.clone(); c.0.retain(|(id, ..)| *id != newcomer.0); c };
@@ -114,7 +114,7 @@ proptest! {
     }
 
     #[test]
-    fn removing_a_node_moves_what_it_owned(cluster in clusters(), at in 0usize..64) {
+    fn removing_a_node_moves_close_to_the_minimum(cluster in clusters(), at in 0usize..64) {
         prop_assume!(cluster.0.len() > 4);
         let gone = cluster.0[at % cluster.0.len()].0;
         let after = { let mut c = cluster.clone(); c.0.retain(|(id, ..)| *id != gone); c };
@@ -125,7 +125,7 @@ proptest! {
     }
 }
 
-/// At most 2 % above the least that any table with the same loads moves.
+/// Asserts that `new` moves at most 2 % more slots than the best ring with the same loads.
 fn check_least(cluster: &Cluster, old: &Ring, new: &Ring) -> Result<(), TestCaseError> {
     let moved = moved(old, new, 3);
     let least = least::moves(&Layout::new(8, 3, &cluster.candidates()).unwrap(), old, new);
@@ -162,7 +162,7 @@ fn weights_are_followed_in_every_prefix() {
 }
 
 #[test]
-fn a_node_that_comes_and_goes_moves_its_part_of_every_keyspace() {
+fn adding_and_removing_a_node_moves_only_its_share_for_each_n() {
     let small = equal(12);
     let big = equal(13);
     let old = small.solve(8, 5, None);
@@ -191,7 +191,7 @@ fn a_node_shares_its_partitions_with_many_others() {
 }
 
 #[test]
-fn a_thousand_nodes_get_a_table_and_one_more_moves_its_part() {
+fn adding_a_node_to_a_thousand_moves_only_its_share() {
     let mut cluster = Cluster((1..=1000).map(|id| (id, format!("z{}", id % 10), 100)).collect());
     let old = cluster.solve(14, 5, None);
     cluster.0.push((5000, String::from("z1"), 100));
@@ -200,7 +200,7 @@ fn a_thousand_nodes_get_a_table_and_one_more_moves_its_part() {
 }
 
 #[test]
-fn a_diff_names_who_gains_and_who_loses() {
+fn a_diff_lists_gaining_and_losing_nodes() {
     let (old, new) = (equal(5).solve(8, 3, None), equal(6).solve(8, 3, None));
     let moves: Vec<Move> = old.diff(&new).collect();
     assert_eq!(moves.iter().map(|m| m.gains.len() as u64).sum::<u64>(), moved(&old, &new, 3));
@@ -209,7 +209,7 @@ fn a_diff_names_who_gains_and_who_loses() {
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn invalid_solver_arguments_are_refused() {
     let cluster = equal(3);
     let candidates = cluster.candidates();
     let solve = |bits, width, members: &[Candidate<'_>]| Ring::solve(bits, width, members, None).unwrap_err();
@@ -227,7 +227,7 @@ fn contradictions_are_refused() {
 }
 
 #[test]
-fn a_wrong_table_does_not_verify() {
+fn an_invalid_ring_fails_verification() {
     let cluster = Cluster((1..=6).map(|id| (id, format!("z{}", id % 3), 100)).collect());
     let good = cluster.solve(4, 3, None);
     let verify = |change: &dyn Fn(&mut Vec<NodeId>)| {
@@ -247,7 +247,7 @@ fn a_wrong_table_does_not_verify() {
 }
 
 #[test]
-fn who_still_holds_a_partition_gets_it_back() {
+fn a_former_owner_with_leftover_data_gets_the_partition_back() {
     let lighter = |nodes| {
         let mut cluster = equal(nodes);
         cluster.0[0].2 = 50;
@@ -271,6 +271,6 @@ fn who_still_holds_a_partition_gets_it_back() {
             ring.iter().map(|(p, owners)| owners.iter().filter(|node| new(p, node)).count()).sum::<usize>()
         };
         let (near, far) = (fetched(&again), fetched(&before.solve(bits, 3, Some(&changed))));
-        assert!(near * 10 <= far, "{nodes:?} nodes: {near} fetched, and {far} by those who do not look");
+        assert!(near * 10 <= far, "{nodes:?} nodes: {near} fetched, and {far} if leftovers are ignored");
     }
 }

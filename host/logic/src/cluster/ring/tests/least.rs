@@ -1,18 +1,18 @@
-//! The least that can move, found the slow and certain way: cancel negative cycles of the min-cost flow.
+//! A slow, exact reference for the minimal number of moves: min-cost flow by cancelling negative cycles.
 
 use super::{NodeId, PartitionId, Ring};
 use crate::cluster::ring::share::Layout;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// An arc of the residual graph; the cost of sending one unit along it.
+/// An arc of the residual graph, with the cost of one unit of flow.
 struct Arc {
     from: usize,
     to: usize,
     cost: i64,
 }
 
-/// The fewest slots that change hands from `old` to any spread table in which every node holds as much as in `new`.
+/// The fewest slots that must change their owner to get from `old` to any zone-spread ring with the loads of `new`.
 pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     let index = |node: &NodeId| layout.nodes.binary_search(node).ok();
     let rows = |ring: &Ring| -> Vec<Vec<usize>> {
@@ -28,7 +28,7 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Steps (partition, node, enters) of a cycle that makes the table cheaper and keeps all loads and the spread.
+/// Finds a cycle that saves moves and keeps all loads and the zone spread. Its steps are (partition, node, enters).
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);
