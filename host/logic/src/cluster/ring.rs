@@ -30,7 +30,7 @@
 //!   augmenting paths, which prefer slots that move anyway.
 //! - `order` balances the positions by swaps within partitions, also along augmenting paths.
 //!
-//! The result depends on no clock, no random number and not on the order of the candidates. Hashes break ties.
+//! The result does not depend on a clock, a random number or the order of the candidates. Hashes break ties.
 
 mod share;
 mod order;

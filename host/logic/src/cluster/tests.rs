@@ -26,7 +26,7 @@ fn addresses(node: u64) -> Addresses {
     Addresses { client: at("7001"), peer: at("7002"), http: at("7003") }
 }
 
-/// Node `node` with data directory `100 + node`.
+/// The entry that admits `node` with the data directory id `100 + node`.
 fn open(node: u64, opening: u128) -> Entry {
     Entry::Open {
         node: NodeId(node),
@@ -71,7 +71,7 @@ fn alter(name: &str, n: u8, r: u8, w: u8) -> Entry {
     Entry::AlterKeyspace { keyspace: keyspace(name, n, r, w) }
 }
 
-/// The state after entries that all must be accepted.
+/// The state after `entries`. Panics if an entry is refused.
 fn after(entries: &[Entry]) -> State {
     let mut state = State::default();
     for entry in entries {
@@ -91,7 +91,7 @@ fn formed() -> State {
     state
 }
 
-/// What a refusal must say.
+/// The expected kind of refusal, with a part of its text where it has one.
 #[derive(Clone, Copy)]
 enum Why {
     Order(&'static str),
@@ -122,7 +122,7 @@ fn check_refusal(claim: &str, state: &State, entry: &Entry, why: Why) {
 }
 
 #[test]
-fn refused_entries_say_why_and_change_nothing() {
+fn a_refused_entry_gives_the_reason_and_changes_nothing() {
     let unborn = State::default();
     let born = after(&[found()]);
     let (joined, formed) = (joined(), formed());
@@ -146,34 +146,34 @@ fn refused_entries_say_why_and_change_nothing() {
         openings: Openings::default(),
     };
     let claims: &[(&str, &State, Entry, Why)] = &[
-        ("no node joins an unborn cluster", &unborn, open(1, 11), Why::Order("does not exist yet")),
-        ("an unborn cluster has no time", &unborn, Entry::Advance, Why::Order("does not exist yet")),
+        ("no node joins before bootstrap", &unborn, open(1, 11), Why::Order("does not exist yet")),
+        ("no epoch begins before bootstrap", &unborn, Entry::Advance, Why::Order("does not exist yet")),
         ("a cluster is founded once", &born, found(), Why::Order("already")),
-        ("zero is no cluster", &unborn, founded(0, 8, 3, "lww"), Why::Invalid("zero")),
-        ("one partition is no ring", &unborn, founded(1, 0, 3, "lww"), Why::Invalid("partitions")),
+        ("the cluster id is not zero", &unborn, founded(0, 8, 3, "lww"), Why::Invalid("zero")),
+        ("too few partitions", &unborn, founded(1, 0, 3, "lww"), Why::Invalid("partitions")),
         ("too many partitions", &unborn, founded(1, 15, 3, "lww"), Why::Invalid("2^15")),
-        ("a cluster expects somebody", &unborn, founded(1, 8, 0, "lww"), Why::Invalid("not 0")),
-        ("a cluster expects what it can hold", &unborn, founded(1, 8, 1025, "lww"), Why::Invalid("1025")),
+        ("at least one node is expected", &unborn, founded(1, 8, 0, "lww"), Why::Invalid("not 0")),
+        ("too many nodes are expected", &unborn, founded(1, 8, 1025, "lww"), Why::Invalid("1025")),
         ("a resolver has a name", &unborn, founded(1, 8, 3, ""), Why::Invalid("resolver")),
         ("an id stays with its directory", &joined, stolen(999, 12), Why::IdTaken),
-        ("a directory has a name", &joined, stolen(0, 12), Why::Invalid("directory")),
-        ("an opening has a name", &joined, stolen(101, 0), Why::Invalid("process")),
+        ("a directory id is not zero", &joined, stolen(0, 12), Why::Invalid("directory")),
+        ("a boot id is not zero", &joined, stolen(101, 0), Why::Invalid("process")),
         ("a weight is not zero", &joined, lone("", 0), Why::Invalid("is 0")),
         ("a weight is bounded", &joined, lone("", 10_001), Why::Invalid("10001")),
-        ("a zone is a word", &joined, lone("a b", 100), Why::Invalid("\"a b\"")),
+        ("a zone has no spaces", &joined, lone("a b", 100), Why::Invalid("\"a b\"")),
         ("a zone is short", &joined, lone(&"z".repeat(65), 100), Why::Invalid("64")),
         ("an address is not empty", &joined, at(""), Why::Invalid("host:port")),
         ("an address has a host", &joined, at(":80"), Why::Invalid("host:port")),
         ("an address has a port", &joined, at("host"), Why::Invalid("host:port")),
-        ("port 0 can't be called", &joined, at("host:0"), Why::Invalid("host:port")),
+        ("a port is not zero", &joined, at("host:0"), Why::Invalid("host:port")),
         ("an address has no spaces", &joined, at("ho st:1"), Why::Invalid("host:port")),
         ("an address is short", &joined, at(&format!("{}:1", "h".repeat(300))), Why::Invalid("host:port")),
         ("an address belongs to one node", &joined, at("host2:7003"), Why::Invalid("and n2 have the same address")),
-        ("the ring waits for the expected", &born, form.clone(), Why::Order("0 of 3")),
+        ("the ring waits for all expected nodes", &born, form.clone(), Why::Order("0 of 3")),
         ("the ring is made once", &formed, form, Why::Order("already formed")),
         ("a ring is verified", &joined, Entry::Form { ring: Ring::default() }, Why::Invalid("owners per partition")),
         ("a forming cluster has no keyspaces", &joined, create("a", 3, 2, 2), Why::Order("3 of 3")),
-        ("a forming cluster has no time", &joined, Entry::Advance, Why::Order("forming")),
+        ("a forming cluster has no periodic epochs", &joined, Entry::Advance, Why::Order("forming")),
     ];
     for (claim, state, entry, why) in claims {
         check_refusal(claim, state, entry, *why);
@@ -181,25 +181,25 @@ fn refused_entries_say_why_and_change_nothing() {
 }
 
 #[test]
-fn refused_keyspaces_say_why_and_change_nothing() {
+fn a_refused_keyspace_gives_the_reason_and_changes_nothing() {
     let formed = formed();
     let claims: &[(&str, Entry, Why)] = &[
         ("a keyspace has a name", create("", 3, 2, 2), Why::Invalid("keyspace")),
         ("a name is lower case", create("Users", 3, 2, 2), Why::Invalid("\"Users\"")),
         ("a name is no path", create("../x", 3, 2, 2), Why::Invalid("name")),
         ("a name is short", create(&"k".repeat(65), 3, 2, 2), Why::Invalid("64")),
-        ("somebody owns each key", create("a", 0, 1, 1), Why::Invalid("n = 0")),
+        ("n is not zero", create("a", 0, 1, 1), Why::Invalid("n = 0")),
         ("n fits the ring", create("a", 4, 2, 2), Why::Invalid("1 to 3")),
         ("r is not zero", create("a", 3, 0, 2), Why::Invalid("r = 0")),
         ("r fits n", create("a", 2, 3, 2), Why::Invalid("r = 3")),
         ("w is not zero", create("a", 3, 2, 0), Why::Invalid("w = 0")),
         ("w fits n", create("a", 2, 2, 3), Why::Invalid("w = 3")),
         ("a name is taken once", create("default", 3, 2, 2), Why::Exists),
-        ("only what exists is altered", alter("a", 3, 2, 2), Why::Unknown),
-        ("there are owners for each copy", alter("default", 4, 3, 3), Why::Invalid("n = 4")),
-        ("a ring has five places at most", alter("default", 6, 4, 4), Why::Invalid("1 to 5")),
+        ("the keyspace must exist", alter("a", 3, 2, 2), Why::Unknown),
+        ("n fits the number of members", alter("default", 4, 3, 3), Why::Invalid("n = 4")),
+        ("n is at most five", alter("default", 6, 4, 4), Why::Invalid("1 to 5")),
         (
-            "whether it is causal stays",
+            "the causal flag can't change",
             Entry::AlterKeyspace { keyspace: Keyspace { causal: true, ..keyspace("default", 3, 2, 2) } },
             Why::Invalid("not causal"),
         ),
@@ -221,7 +221,7 @@ fn a_formed_cluster_has_a_ring_and_the_default_keyspace() {
 }
 
 #[test]
-fn a_cluster_of_one_is_a_cluster() {
+fn a_single_node_forms_a_cluster_with_n_r_and_w_of_one() {
     let mut state = State::default();
     let mut first = found();
     if let Entry::Found { expect, .. } = &mut first {
@@ -255,12 +255,12 @@ fn a_node_that_joins_a_formed_cluster_owns_nothing() {
 }
 
 #[test]
-fn each_opening_of_a_directory_has_its_own_incarnation() {
+fn each_boot_id_gets_its_own_incarnation() {
     let mut state = formed();
-    assert_eq!(state.apply(&open(1, 11)), Ok(Applied::Opened(Incarnation(1))), "asking again changes nothing");
+    assert_eq!(state.apply(&open(1, 11)), Ok(Applied::Opened(Incarnation(1))), "a retry changes nothing");
     assert_eq!(state.apply(&open(1, 12)), Ok(Applied::Opened(Incarnation(2))));
     assert_eq!(state.apply(&open(1, 12)), Ok(Applied::Opened(Incarnation(2))));
-    check_refusal("an entry that comes late fences nobody", &state, &open(1, 11), Why::Superseded);
+    check_refusal("a late entry does not fence the current process", &state, &open(1, 11), Why::Superseded);
     for opening in 13..40 {
         state.apply(&open(1, opening)).unwrap();
     }
@@ -269,7 +269,7 @@ fn each_opening_of_a_directory_has_its_own_incarnation() {
 }
 
 #[test]
-fn a_node_may_come_back_at_another_address() {
+fn a_node_may_rejoin_with_another_address() {
     let mut state = formed();
     let moved = with(&open(1, 12), |addresses, _, _| addresses.peer = "elsewhere:1".into());
     state.apply(&moved).unwrap();
@@ -277,14 +277,14 @@ fn a_node_may_come_back_at_another_address() {
 }
 
 #[test]
-fn an_address_goes_to_the_member_that_comes_with_it() {
+fn a_rejoining_member_takes_over_the_address_of_another_member() {
     let mut state = formed();
     let moved = with(&open(2, 22), |now, _, _| *now = addresses(3));
-    check_refusal("older releases don't know it", &state, &moved, Why::Invalid("and n3 have the same address"));
+    check_refusal("the level is too low", &state, &moved, Why::Invalid("and n3 have the same address"));
     state.apply(&state.level_entry(|_, _| Some(ADDRESSES_MOVE_LEVEL)).unwrap()).unwrap();
     state.apply(&moved).unwrap();
     assert_eq!(state.members[&NodeId(2)].addresses, addresses(3));
-    assert_eq!(state.members[&NodeId(3)].addresses, Addresses::default(), "until it comes back");
+    assert_eq!(state.members[&NodeId(3)].addresses, Addresses::default(), "n3 has no address until it rejoins");
     state.apply(&with(&open(3, 32), |now, _, _| *now = addresses(2))).unwrap();
     assert_eq!(state.members[&NodeId(3)].addresses, addresses(2));
     let late = with(&open(1, 11), |now, _, _| *now = addresses(2));
@@ -295,7 +295,7 @@ fn an_address_goes_to_the_member_that_comes_with_it() {
 }
 
 #[test]
-fn the_epoch_rises_with_what_owners_must_agree_on() {
+fn the_epoch_rises_with_each_change_that_owners_must_agree_on() {
     let mut state = State::default();
     let mut epochs = vec![];
     let entries = [found(), open(1, 11), open(2, 21), open(1, 12), open(3, 31)];
@@ -303,7 +303,7 @@ fn the_epoch_rises_with_what_owners_must_agree_on() {
         state.apply(&entry).unwrap();
         epochs.push(state.epoch.0);
     }
-    assert_eq!(epochs, [1, 2, 3, 3, 4], "a node that comes back changes nothing for the others");
+    assert_eq!(epochs, [1, 2, 3, 3, 4], "a restart does not advance the epoch");
     for entry in [state.form_entry().unwrap(), create("a", 3, 2, 2), alter("a", 3, 1, 3), Entry::Advance] {
         let before = state.epoch;
         state.apply(&entry).unwrap();
@@ -327,7 +327,7 @@ fn the_number_of_members_is_bounded() {
         state.apply(&open(node, 41)).unwrap();
     }
     check_refusal("one too many", &state, &open(5000, 41), Why::Invalid("1024"));
-    state.apply(&open(7, 42)).expect("who is in may come back");
+    state.apply(&open(7, 42)).expect("a member may restart in a full cluster");
 }
 
 fn wishes() -> impl Strategy<Value = Wish> {
@@ -385,7 +385,7 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
     prop::collection::vec(entry, 0..60)
 }
 
-/// What holds in every state that entries can lead to.
+/// Asserts the invariants of every reachable state.
 fn check_invariants(state: &State) {
     if state.cluster == 0 {
         assert_eq!(state, &State::default());
@@ -433,11 +433,11 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // What a leader does unasked comes in between.
+            // If the leader has an entry to propose, apply it instead of the random one.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");
-            prop_assert!(state.epoch >= before.epoch, "time went back");
+            prop_assert!(state.epoch >= before.epoch, "the epoch went back");
             for (id, member) in &before.members {
                 if state.removed.contains_key(id) {
                     continue;
@@ -454,7 +454,7 @@ proptest! {
     }
 
     #[test]
-    fn a_state_survives_the_wire(entries in entries()) {
+    fn entries_and_states_round_trip_through_postcard(entries in entries()) {
         let mut state = State::default();
         for entry in [found()].iter().chain(&entries) {
             let _ = state.apply(entry);

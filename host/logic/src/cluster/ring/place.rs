@@ -11,8 +11,8 @@ use core::cmp::Reverse;
 /// Marks a slot that has no owner yet.
 pub(super) const OPEN: u32 = u32::MAX;
 
-/// Maximum number of placement checks in one search for augmenting paths, summed over a solve: a few seconds. Beyond
-/// it, the ring is assigned from scratch, which is valid but moves more data.
+/// Maximum number of placement checks in one solve, which takes a few seconds. Beyond it, the search for augmenting
+/// paths gives up. The ring is then assigned from scratch, which is valid but moves more data.
 const CHAIN_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.

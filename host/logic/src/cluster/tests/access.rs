@@ -46,7 +46,7 @@ fn a_token_has_the_intersection_of_its_roles_and_those_of_its_user() {
     let grants = |state: &State| state.access.rights(&Credential::Token(1)).unwrap().grants();
     assert_eq!(grants(&state), set("read:shop-eu write:shop-eu"));
     change(&mut state, Change::RemoveRole("job".into())).unwrap();
-    assert_eq!(grants(&state), set(""), "without its last role it does not fall back to those of its user");
+    assert_eq!(grants(&state), set(""), "a token without roles does not inherit its user's roles");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_refused_change_names_its_cause_and_changes_nothing() {
 }
 
 #[test]
-fn grants_are_read_as_people_type_them() {
+fn grant_parsing_ignores_case_and_spaces_and_explains_errors() {
     assert_eq!(" Read: orders ".parse::<Grant>().unwrap().to_string(), "read:orders");
     for (text, hint) in
         [("read", "needs a keyspace"), ("observe:a", "whole cluster"), ("read:*a", "one '*'"), ("rw:a", "not a grant")]

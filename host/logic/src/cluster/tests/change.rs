@@ -1,4 +1,4 @@
-//! How members and tables change, as entries alone: the machinery that moves data is tested where it is.
+//! Tests of membership changes in the state machine alone, without moving data.
 
 use super::*;
 use crate::model::time::Hlc;
@@ -31,7 +31,7 @@ pub(super) fn begin(state: &mut State) {
     apply(state, &[entry]);
 }
 
-/// All who gain something say that they hold it.
+/// Applies a `Hold` entry for every partition that a new owner has to fetch.
 pub(super) fn hold_all(state: &mut State) {
     while let Some(change) = state.change.clone().filter(|change| !change.waits.is_empty()) {
         let (partition, gainers) = change.waits.first_key_value().unwrap();
@@ -55,7 +55,7 @@ pub(super) fn complete(state: &mut State) {
     assert_eq!(state.change, None);
 }
 
-/// Four members, all of which own something.
+/// A cluster of four members that all own partitions.
 fn four() -> State {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
@@ -73,16 +73,16 @@ fn a_joining_node_gets_its_share_when_it_is_accepted() {
     let old = state.ring.clone().unwrap();
     begin(&mut state);
     let change = state.change.clone().unwrap();
-    assert_eq!(change.moving, 12, "n4 gains three quarters of 16 partitions, and nobody else anything");
+    assert_eq!(change.moving, 12, "n4 gains three quarters of 16 partitions; no other node gains any");
     assert!(change.waits.values().all(|gainers| gainers == &[NodeId(4)]));
-    assert_eq!(state.ring.as_ref(), Some(&old), "the old table is in force");
+    assert_eq!(state.ring.as_ref(), Some(&old), "the old ring is in force");
     complete(&mut state);
     let ring = state.ring.unwrap();
     assert_eq!((ring.width(), ring.owned_by(NodeId(4), 3)), (3, 12));
 }
 
 #[test]
-fn writes_need_both_tables_and_reads_follow_the_cutover() {
+fn writes_need_both_rings_and_reads_follow_the_cutover() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);
@@ -92,40 +92,40 @@ fn writes_need_both_tables_and_reads_follow_the_cutover() {
     let tables = state.tables(moving, KeyspaceId(1));
     assert_eq!((tables.read, tables.next), (tables.old, Some(change.next.owners(moving, 3))));
     assert_eq!(tables.all().len(), 4);
-    assert_eq!(state.tables(still, KeyspaceId(1)).next, None, "where nobody gains anything there is one table");
+    assert_eq!(state.tables(still, KeyspaceId(1)).next, None, "an unmoved partition has no next owners");
     assert!(state.holds(NodeId(4), moving, 3) && !state.holds(NodeId(4), still, 3));
     apply(&mut state, &[Entry::Hold { change: change.id, node: NodeId(4), partitions: vec![moving] }]);
     let tables = state.tables(moving, KeyspaceId(1));
-    assert_eq!(Some(tables.read), tables.next, "cut over: reads use the next table, writes both");
+    assert_eq!(Some(tables.read), tables.next, "cut over: reads use the next ring, writes both");
     complete(&mut state);
     assert_eq!(state.tables(moving, KeyspaceId(1)).next, None);
 }
 
 #[test]
-fn nobody_takes_what_was_sent_under_another_pair_of_tables() {
+fn beginning_and_closing_a_change_each_advance_the_epoch_by_two() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
     let before = state.epoch;
     begin(&mut state);
-    assert_eq!(state.epoch.0, before.0 + 2, "an owner takes its own epoch and the one before");
+    assert_eq!(state.epoch.0, before.0 + 2, "an owner accepts its own epoch and the one before");
     let moving = state.epoch;
     hold_all(&mut state);
     assert_eq!(state.change.as_ref().unwrap().closing, Some(state.epoch));
     assert_eq!(state.epoch.0, moving.0 + 2);
     let id = state.change.as_ref().unwrap().id;
     apply(&mut state, &[Entry::Seen { change: id, node: NodeId(1) }]);
-    assert!(state.change.is_some(), "two old owners could still answer a read of the old table");
+    assert!(state.change.is_some(), "two old owners could still answer a read of the old ring");
     apply(&mut state, &[Entry::Seen { change: id, node: NodeId(2) }]);
     assert_eq!(state.change, None);
 }
 
 #[test]
-fn a_leaving_node_hands_over_before_it_goes() {
+fn a_leaving_node_is_removed_only_after_it_has_transferred_its_data() {
     let mut state = four();
     apply(&mut state, &[leave(4, false)]);
-    check_refusal("it still owns", &state, &Entry::Left { node: NodeId(4) }, Why::Order("still owns"));
+    check_refusal("n4 owns partitions", &state, &Entry::Left { node: NodeId(4) }, Why::Order("still owns"));
     begin(&mut state);
-    check_refusal("it still owns", &state, &Entry::Left { node: NodeId(4) }, Why::Order("still owns"));
+    check_refusal("n4 owns partitions", &state, &Entry::Left { node: NodeId(4) }, Why::Order("still owns"));
     complete(&mut state);
     assert_eq!(state.members[&NodeId(4)].standing, Standing::Leaving);
     assert_eq!(state.ring.as_ref().unwrap().owned_by(NodeId(4), RING_WIDTH_MAX), 0);
@@ -144,21 +144,21 @@ fn check_removed(state: &State) {
 }
 
 #[test]
-fn a_dead_nodes_place_goes_to_a_new_one() {
+fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     let mut state = four();
     apply(&mut state, &[open(5, 51), replace(4, 5, true)]);
     let owned = state.ring.as_ref().unwrap().owned_by(NodeId(4), 3);
     begin(&mut state);
     let change = state.change.clone().unwrap();
-    assert_eq!(change.moving as usize, owned, "what it owned moves, and nothing else");
+    assert_eq!(change.moving as usize, owned, "only the partitions of n4 move");
     assert!(change.waits.values().all(|gainers| gainers == &[NodeId(5)]));
     complete(&mut state);
     check_removed(&state);
 }
 
-/// The one that was declared dead may live, and serve reads by the old table together with another one that lags.
+/// A member that was declared dead may still run, and form a read quorum of the old ring with another lagging member.
 #[test]
-fn whoever_is_declared_dead_during_a_change_has_seen_nothing_unless_nobody_else_is_left() {
+fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);
@@ -170,14 +170,14 @@ fn whoever_is_declared_dead_during_a_change_has_seen_nothing_unless_nobody_else_
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // Should it be that nobody can say it any more, the operator's word must do.
+    // If only dead members have not reported, the change ends on the operator's declaration.
     alone.members.get_mut(&NodeId(3)).unwrap().standing = Standing::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
 }
 
 #[test]
-fn what_is_asked_during_a_change_waits_and_is_merged() {
+fn requests_during_a_change_are_merged_into_the_next_change() {
     let mut state = four();
     apply(&mut state, &[open(5, 51), accept(5)]);
     begin(&mut state);
@@ -197,7 +197,7 @@ fn what_is_asked_during_a_change_waits_and_is_merged() {
 }
 
 #[test]
-fn a_gainer_that_will_not_come_ends_the_change_where_it_is() {
+fn a_change_ends_early_if_a_new_owner_is_declared_dead() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);
@@ -215,18 +215,18 @@ fn a_gainer_that_will_not_come_ends_the_change_where_it_is() {
         let expected = if p == cut { change.next.owners(p, 3) } else { old.owners(p, 3) };
         assert_eq!(ring.owners(p, 3), expected);
     }
-    assert!(state.members.contains_key(&NodeId(4)), "it owns what was cut over to it");
+    assert!(state.members.contains_key(&NodeId(4)), "n4 owns the partition that was cut over");
     begin(&mut state);
     complete(&mut state);
     check_removed(&state);
-    assert_eq!(state.ring.as_ref().unwrap().diff_of(&old, 3).count(), 0, "and the three own everything again");
+    assert_eq!(state.ring.as_ref().unwrap().diff_of(&old, 3).count(), 0, "the old ring is restored");
 }
 
 #[test]
-fn a_node_that_never_owned_anything_says_itself_when_it_goes() {
+fn a_leaving_node_without_partitions_is_removed_on_its_own_report() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), leave(4, false)]);
-    assert_eq!(state.members[&NodeId(4)].standing, Standing::Leaving, "it may keep writes for owners that are away");
+    assert_eq!(state.members[&NodeId(4)].standing, Standing::Leaving, "n4 may still keep hints");
     let mut dead = state.clone();
     apply(&mut dead, &[leave(4, true)]);
     check_removed(&dead);
@@ -238,7 +238,7 @@ fn a_node_that_never_owned_anything_says_itself_when_it_goes() {
 }
 
 #[test]
-fn a_leave_can_be_taken_back() {
+fn a_leave_can_be_cancelled() {
     let mut state = four();
     let ring = state.ring.clone();
     apply(&mut state, &[leave(4, false), accept(4)]);
@@ -247,7 +247,7 @@ fn a_leave_can_be_taken_back() {
 }
 
 #[test]
-fn wrong_wishes_are_refused_with_the_reason() {
+fn invalid_change_requests_are_refused_with_the_reason() {
     let mut four = four();
     apply(&mut four, &[open(5, 51)]);
     let formed = formed();
@@ -258,20 +258,20 @@ fn wrong_wishes_are_refused_with_the_reason() {
     );
     let claims: &[(&str, &State, Entry, Why)] = &[
         ("three copies need three nodes", &formed, leave(3, false), Why::Invalid("n = 3 owners")),
-        ("dead or not", &formed, leave(3, true), Why::Invalid("n = 3 owners")),
-        ("nobody knows n9", &four, leave(9, false), Why::NodeUnknown),
-        ("nobody knows n9", &four, accept(9), Why::NodeUnknown),
-        ("nobody knows n9", &four, replace(9, 5, true), Why::NodeUnknown),
+        ("even if one is dead", &formed, leave(3, true), Why::Invalid("n = 3 owners")),
+        ("n9 is no member", &four, leave(9, false), Why::NodeUnknown),
+        ("n9 is no member", &four, accept(9), Why::NodeUnknown),
+        ("n9 is no member", &four, replace(9, 5, true), Why::NodeUnknown),
         ("a living node is not replaced", &four, replace(4, 5, false), Why::Invalid("--force")),
-        ("a member has a place already", &four, replace(4, 3, true), Why::Invalid("n3 is up")),
-        ("a joining node has no place", &four, replace(5, 5, true), Why::Invalid("replace itself")),
+        ("the replacement must be joining", &four, replace(4, 3, true), Why::Invalid("n3 is up")),
+        ("a node can't replace itself", &four, replace(5, 5, true), Why::Invalid("replace itself")),
         ("a member is accepted once", &four, accept(4), Why::Order("full member")),
         ("the plan is old", &four, stale, Why::Stale),
         ("a weight is not zero", &four, weight(0), Why::Invalid("can't be 0")),
-        ("a zone is a word", &four, zone("a b"), Why::Invalid("\"a b\"")),
-        ("nothing is held in no change", &four, hold(7, 5), Why::Order("has ended")),
-        ("nothing is seen in no change", &four, Entry::Seen { change: 1, node: NodeId(1) }, Why::Order("has ended")),
-        ("who stays has not left", &four, Entry::Left { node: NodeId(1) }, Why::Order("not asked to leave")),
+        ("a zone has no spaces", &four, zone("a b"), Why::Invalid("\"a b\"")),
+        ("Hold needs a running change", &four, hold(7, 5), Why::Order("has ended")),
+        ("Seen needs a running change", &four, Entry::Seen { change: 1, node: NodeId(1) }, Why::Order("has ended")),
+        ("Left needs a leaving member", &four, Entry::Left { node: NodeId(1) }, Why::Order("not asked to leave")),
     ];
     for (claim, state, entry, why) in claims {
         check_refusal(claim, state, entry, *why);
@@ -284,18 +284,18 @@ fn hold(change: u64, node: u64) -> Entry {
 }
 
 #[test]
-fn a_begin_is_for_what_is_asked_now_and_is_verified() {
+fn a_begin_entry_must_match_the_latest_request_and_have_a_valid_ring() {
     let mut state = four();
     apply(&mut state, &[open(5, 51), accept(5)]);
     let early = state.begin_entry().unwrap();
     apply(&mut state, &[wish(Wish::Weight { node: NodeId(5), weight: 50 })]);
-    check_refusal("a table for other members", &state, &early, Why::Order("the latest one is"));
+    check_refusal("a ring for an earlier request", &state, &early, Why::Order("the latest one is"));
     let wrong = Entry::Begin { asked: state.asked, ring: state.ring.clone().unwrap() };
-    check_refusal("the table as it was", &state, &wrong, Why::Invalid("its weight allows"));
+    check_refusal("the unchanged ring", &state, &wrong, Why::Invalid("its weight allows"));
     let solve = |width| Ring::solve(4, width, &state.candidates(), None).unwrap();
     let (wide, right) = (solve(4), solve(3));
     check_refusal("too wide", &state, &Entry::Begin { asked: state.asked, ring: wide }, Why::Invalid("has 4 owners"));
-    assert!(state.apply(&Entry::Begin { asked: state.asked, ring: right }).is_ok(), "any right table will do");
+    assert!(state.apply(&Entry::Begin { asked: state.asked, ring: right }).is_ok(), "any valid ring is accepted");
 }
 
 #[test]
@@ -311,13 +311,13 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     let is_refused = |state: &State, entry: &Entry| {
         assert_eq!(state.clone().apply(entry), Err(Refusal::RolledBack { node: NodeId(1) }), "{entry:?}");
     };
-    // 13 and 14 were never let in; 15 was, and had not heard so when 16 began.
+    // Boot ids 13 and 14 were never admitted. 15 was, but its directory had not recorded that when 16 started.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // However often a copy is started, and whether or not it reaches anybody, it never learns of 16.
+    // However often an old copy is started, its list never contains boot id 16.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // What 16 has said was on its disk: a copy that was made before that may lack what others have forgotten since.
+    // Boot 16 reports epoch 30 as drained. A copy from before that report may lack tombstones that others have purged.
     state.epoch = Epoch(40);
     let mark = Mark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;
@@ -327,7 +327,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
 }
 
 #[test]
-fn zone_and_weight_are_agreed_on_and_not_one_configs_matter() {
+fn a_restart_with_another_config_changes_neither_zone_nor_weight() {
     let mut state = four();
     let other = with(&open(1, 12), |_, zone, weight| (*zone, *weight) = ("z".into(), 7));
     apply(&mut state, &[other]);
@@ -352,7 +352,7 @@ fn a_plan_shows_what_moves_and_changes_nothing() {
 }
 
 #[test]
-fn the_history_says_what_changed_and_by_whom() {
+fn the_history_records_each_change_and_its_author() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41).signed("n4", 1_000), accept(4).signed("ada", 2_000)]);
     begin(&mut state);
@@ -375,5 +375,5 @@ fn the_history_says_what_changed_and_by_whom() {
     let twice = accept(4).signed("a", 1);
     let twice = Entry::Signed { who: "b".into(), at_ms: 2, entry: Box::new(twice) };
     check_refusal("signed once", &state, &twice, Why::Invalid("twice"));
-    check_refusal("a name", &state, &accept(4).signed("a\nb", 1), Why::Invalid("control"));
+    check_refusal("an invalid author", &state, &accept(4).signed("a\nb", 1), Why::Invalid("control"));
 }

@@ -1,4 +1,4 @@
-//! Another number of copies, as entries alone: the machinery that moves data is tested where it is.
+//! Tests of changes of N, R and W in the state machine alone, without moving data.
 
 use super::change::{accept, apply, begin, complete, hold_all, leave};
 use super::*;
@@ -9,7 +9,7 @@ fn alter(n: u8, r: u8, w: u8) -> Entry {
     Entry::AlterKeyspace { keyspace: Keyspace { durability: Durability::Sync, ..keyspace(DEFAULT_KEYSPACE, n, r, w) } }
 }
 
-/// The leader begins what is due: it must be a change of copies.
+/// Applies the entry that is due. Asserts that it begins a change of N, R or W.
 fn begin_copies(state: &mut State) {
     let entry = state.due().expect("a change is due");
     assert!(matches!(entry, Entry::BeginCopies { .. }), "{entry:?}");
@@ -21,7 +21,7 @@ fn has(state: &State) -> (u8, u8, u8) {
     (n, r, w)
 }
 
-/// Three members, with two copies.
+/// A cluster of three members whose default keyspace has N = 2.
 fn two_of_three() -> State {
     let mut state = formed();
     apply(&mut state, &[alter(2, 2, 2)]);
@@ -32,34 +32,34 @@ fn two_of_three() -> State {
 }
 
 #[test]
-fn fewer_copies_need_nothing_fetched_where_quorums_meet() {
+fn lowering_n_needs_no_fetch_if_old_and_new_quorums_overlap() {
     let mut state = formed();
     apply(&mut state, &[alter(2, 2, 1)]);
     assert_eq!(
         (has(&state), state.copies_wanted(ID)),
         ((3, 2, 2), Some(Copies { n: 2, r: 2, w: 1 })),
-        "it is a wish so far"
+        "the request is only queued"
     );
     let before = state.epoch;
     begin_copies(&mut state);
     let p = PartitionId(0);
     let change = state.change.clone().unwrap();
     assert_eq!((change.moving, change.closing), (0, Some(state.epoch)));
-    assert_eq!(state.epoch.0, before.0 + 4, "nobody takes what was sent under one table, nor reads as before");
+    assert_eq!(state.epoch.0, before.0 + 4, "two epochs to begin, and two to close");
     let (all, two) = (state.owners(p, 3), state.owners(p, 2));
     let tables = state.tables(p, ID);
     assert_eq!((tables.old, tables.next, tables.read), (all, Some(two), two));
     assert_eq!((tables.r, tables.w, state.copies_max(ID)), (2, [2, 1], 3));
-    assert!(state.is_moving(p), "it is not sealed meanwhile");
+    assert!(state.is_moving(p), "the GC watermark waits for the change");
     complete(&mut state);
     let tables = state.tables(p, ID);
     assert_eq!((tables.read, tables.next, has(&state)), (state.owners(p, 2), None, (2, 2, 1)));
-    assert_eq!(state.leftovers(p).count(), 3, "all of them may be left with something");
+    assert_eq!(state.leftovers(p).count(), 3, "all old owners are leftovers");
     assert!(state.wanted.is_empty() && state.due().is_none());
 }
 
 #[test]
-fn one_more_copy_is_fetched_before_it_is_read() {
+fn an_added_owner_fetches_a_partition_before_it_serves_reads() {
     let mut state = two_of_three();
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
@@ -70,7 +70,7 @@ fn one_more_copy_is_fetched_before_it_is_read() {
     assert!(state.gains(third, p, ID) && !state.gains(state.owners(p, 1)[0], p, ID));
     let tables = state.tables(p, ID);
     assert_eq!((tables.read, tables.r, tables.w), (state.owners(p, 2), 2, [2, 2]));
-    assert!(state.holds(third, p, state.copies_max(ID)), "it takes writes");
+    assert!(state.holds(third, p, state.copies_max(ID)), "the new owner gets writes");
     apply(&mut state, &[Entry::Hold { change: change.id, node: third, partitions: vec![p] }]);
     assert_eq!(state.tables(p, ID).read, state.owners(p, 3));
     complete(&mut state);
@@ -78,26 +78,26 @@ fn one_more_copy_is_fetched_before_it_is_read() {
 }
 
 #[test]
-fn where_quorums_of_before_and_after_need_not_meet_all_owners_fetch() {
+fn all_owners_fetch_if_old_and_new_quorums_need_not_overlap() {
     let mut state = formed();
     apply(&mut state, &[alter(1, 1, 1)]);
     begin_copies(&mut state);
     let change = state.change.clone().unwrap();
     for (partition, gainers) in &change.waits {
-        assert_eq!(gainers[..], *state.owners(*partition, 1), "the two others may have acknowledged what it lacks");
+        assert_eq!(gainers[..], *state.owners(*partition, 1), "the remaining owner may lack acknowledged writes");
     }
     assert_eq!(change.waits.len(), 16);
     complete(&mut state);
     assert_eq!(has(&state), (1, 1, 1));
 }
 
-/// Sets of owners are bits, by their places.
+/// All subsets of `of` with `at_least` owners. A set of owners is a bit mask of their positions.
 fn sets(of: u32, at_least: u8) -> impl Iterator<Item = u32> + Clone {
     (0u32..32).filter(move |set| set & !of == 0 && set.count_ones() >= u32::from(at_least))
 }
 
 #[test]
-fn every_write_of_before_is_met_by_every_read_of_after() {
+fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
     let copies = (1u8..=5).flat_map(|n| (1..=n).flat_map(move |r| (1..=n).map(move |w| Copies { n, r, w })));
     let nodes: Vec<NodeId> = (0..5).map(NodeId).collect();
     for now in copies.clone().filter(|now| now.is_strict()) {
@@ -108,7 +108,7 @@ fn every_write_of_before_is_met_by_every_read_of_after() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // The next change counts on that.
+                // The following change relies on W owners having the write.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -117,7 +117,7 @@ fn every_write_of_before_is_met_by_every_read_of_after() {
 }
 
 #[test]
-fn what_is_asked_for_meanwhile_follows() {
+fn a_request_during_a_change_waits_for_the_next_change() {
     let mut state = two_of_three();
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);
@@ -126,19 +126,19 @@ fn what_is_asked_for_meanwhile_follows() {
     complete(&mut state);
     begin_copies(&mut state);
     apply(&mut state, &[alter(1, 1, 1)]);
-    assert_eq!(state.copies(ID), Some((Copies::usual(2), Copies::usual(3))), "what has begun goes on");
+    assert_eq!(state.copies(ID), Some((Copies::usual(2), Copies::usual(3))), "the running change continues");
     let refused = Entry::BeginCopies { changes: state.changes };
     check_refusal("one change at a time", &state, &refused, Why::Order("queued behind it"));
     complete(&mut state);
     assert_eq!((has(&state), state.copies_wanted(ID)), ((3, 2, 2), Some(Copies::usual(1))));
     apply(&mut state, &[alter(3, 2, 2)]);
-    assert_eq!((has(&state), state.due()), ((3, 2, 2), None), "back to what it has: nothing needs to be done");
+    assert_eq!((has(&state), state.due()), ((3, 2, 2), None), "the queued request is cancelled");
     let late = Entry::BeginCopies { changes: state.changes };
     check_refusal("nothing is wanted", &state, &late, Why::Order("no keyspace waits"));
 }
 
 #[test]
-fn other_quorums_of_the_copies_that_are_being_made_follow_them() {
+fn new_quorums_requested_during_a_change_of_n_get_their_own_change() {
     let mut state = two_of_three();
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
@@ -147,14 +147,14 @@ fn other_quorums_of_the_copies_that_are_being_made_follow_them() {
     complete(&mut state);
     assert_eq!(has(&state), (3, 2, 2));
     begin_copies(&mut state);
-    assert_eq!(state.change.as_ref().unwrap().waits[&PartitionId(0)].len(), 3, "two hold what one will be asked for");
+    assert_eq!(state.change.as_ref().unwrap().waits[&PartitionId(0)].len(), 3, "R = 1 needs each write on all owners");
     complete(&mut state);
     assert_eq!((has(&state), state.due()), ((3, 1, 3), None));
 }
 
-/// A node that has not heard of it reads one copy, and writes need two of three: the first may be the third.
+/// A node that has not applied the change reads from one owner. A write with W = 2 of 3 may have missed that owner.
 #[test]
-fn quorums_that_need_not_meet_those_of_before_wait_until_nobody_reads_as_before() {
+fn a_lower_w_waits_until_no_owner_serves_reads_with_the_old_r() {
     let mut state = formed();
     apply(&mut state, &[alter(3, 1, 3)]);
     begin_copies(&mut state);
@@ -164,17 +164,17 @@ fn quorums_that_need_not_meet_those_of_before_wait_until_nobody_reads_as_before(
     begin_copies(&mut state);
     let change = state.change.as_ref().unwrap().id;
     let tables = state.tables(PartitionId(0), ID);
-    assert_eq!((tables.r, tables.w), (2, [3, 2]), "meanwhile both count");
+    assert_eq!((tables.r, tables.w), (2, [3, 2]), "writes need the old and the new W");
     for node in [1, 2].map(NodeId) {
         apply(&mut state, &[Entry::Seen { change, node }]);
-        assert!(state.change.is_some(), "the third one may answer alone");
+        assert!(state.change.is_some(), "n3 could still answer a read with R = 1");
     }
     apply(&mut state, &[Entry::Seen { change, node: NodeId(3) }]);
     assert_eq!((has(&state), state.due()), ((3, 2, 2), None));
 }
 
 #[test]
-fn larger_quorums_are_taken_back_without_those_who_are_down() {
+fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     let mut state = formed();
     apply(&mut state, &[Entry::CreateKeyspace { keyspace: keyspace("other", 3, 2, 2) }]);
     let other = |n, r, w| Entry::AlterKeyspace { keyspace: keyspace("other", n, r, w) };
@@ -186,7 +186,7 @@ fn larger_quorums_are_taken_back_without_those_who_are_down() {
     assert_eq!(state.tables(PartitionId(0), ID).w, [2, 3], "writes fail while one owner of three is down");
     apply(&mut state, &[alter(3, 2, 2)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 2, 2), true, None));
-    // Another keyspace's part of the change goes on.
+    // The change continues for the other keyspace.
     apply(&mut state, &[alter(3, 2, 3), other(3, 3, 3)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 2, 2)]);
@@ -194,25 +194,25 @@ fn larger_quorums_are_taken_back_without_those_who_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // Even smaller ones need not be asked for one after the other.
+    // One request can cancel the larger quorums and set smaller ones than before.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // Smaller ones are in force already where partitions are cut over.
+    // This change lowers R, which is already in force for partitions that are cut over. So it can't be cancelled.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);
     apply(&mut state, &[alter(3, 1, 3)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 3, 1)]);
-    assert!(state.change.is_some(), "whoever has read from one owner is waited for");
+    assert!(state.change.is_some(), "the change that lowers R continues");
 }
 
-/// Whatever an operator asks for, one after the other, and whatever takes effect at once: a node that has heard of none
-/// of it reads what everybody else writes, wherever that is promised.
+/// After any series of alters that apply at once, a node that has applied none of them still reads every acknowledged
+/// write. This holds whenever the quorums in force have R + W > N.
 #[test]
-fn no_series_of_alters_leaves_reads_of_long_ago_behind() {
+fn no_series_of_alters_breaks_the_reads_of_an_outdated_node() {
     let all = || (1..=3).flat_map(|r| (1..=3).map(move |w| Copies { n: 3, r, w }));
     let mut formed = formed();
     for began in all() {
@@ -243,26 +243,26 @@ fn several_keyspaces_change_at_once_and_others_stay() {
     apply(&mut state, &[alter(3, 2, 2), Entry::AlterKeyspace { keyspace: a }]);
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().copies.len(), 2);
-    assert_eq!(state.tables(PartitionId(0), b_id).next, None, "nothing changes for the third");
+    assert_eq!(state.tables(PartitionId(0), b_id).next, None, "keyspace b does not change");
     complete(&mut state);
     let has = |name| state.keyspace(name).unwrap().1.n;
     assert_eq!((has("default"), has("a"), has("b")), (3, 3, 2));
 }
 
 #[test]
-fn more_copies_than_places_make_the_ring_wider_first() {
+fn an_n_above_the_ring_width_widens_the_ring_first() {
     let mut state = formed();
     check_refusal("a fourth owner", &state, &alter(4, 3, 3), Why::Invalid("3 members own data"));
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);
     complete(&mut state);
-    assert_eq!(state.ring.as_ref().unwrap().width(), 3, "it does not widen with the cluster");
+    assert_eq!(state.ring.as_ref().unwrap().width(), 3, "the ring does not widen with the cluster");
     apply(&mut state, &[alter(4, 3, 3)]);
     check_refusal("too few are left", &state, &leave(4, false), Why::Invalid("n = 4"));
     let created = Entry::CreateKeyspace { keyspace: keyspace("new", 4, 3, 3) };
-    check_refusal("there are no places yet", &state, &created, Why::Invalid("1 to 3"));
+    check_refusal("the ring is still too narrow", &state, &created, Why::Invalid("1 to 3"));
     begin(&mut state);
-    assert_eq!(state.change, None, "places that no keyspace has are nowhere fetched");
+    assert_eq!(state.change, None, "positions that no keyspace uses need no fetch");
     assert_eq!((state.ring.as_ref().unwrap().width(), has(&state)), (4, (3, 2, 2)));
     begin_copies(&mut state);
     complete(&mut state);
@@ -271,7 +271,7 @@ fn more_copies_than_places_make_the_ring_wider_first() {
 }
 
 #[test]
-fn an_owner_that_is_dead_is_not_waited_for_and_others_are_also_when_they_shall_leave() {
+fn a_change_of_n_waits_for_leaving_owners_but_not_for_dead_ones() {
     let mut state = two_of_three();
     apply(&mut state, &[open(4, 41), accept(4), open(5, 51), accept(5)]);
     begin(&mut state);
@@ -298,7 +298,7 @@ fn an_owner_that_is_dead_is_not_waited_for_and_others_are_also_when_they_shall_l
 }
 
 #[test]
-fn the_history_says_what_became_of_copies() {
+fn the_history_records_a_change_of_n() {
     let mut state = two_of_three();
     apply(&mut state, &[alter(3, 2, 2).signed("ada", 1)]);
     begin_copies(&mut state);
@@ -313,9 +313,9 @@ fn the_history_says_what_became_of_copies() {
 }
 
 proptest! {
-    /// Whatever is wished and whenever: when nothing is due any more, keyspaces have what was wished last.
+    /// For any timing of requests: once no change is due, the keyspace has the N that was requested last.
     #[test]
-    fn nothing_wished_is_lost(wishes in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
+    fn the_last_requested_n_always_takes_effect(wishes in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
         let mut state = formed();
         apply(&mut state, &[open(4, 41), accept(4)]);
         let mut last = 3;
@@ -339,12 +339,12 @@ proptest! {
 }
 
 #[test]
-fn a_plan_of_another_number_of_copies_is_what_the_change_makes() {
+fn the_plan_for_another_n_matches_the_change() {
     let mut state = two_of_three();
     let to = |n, r, w| Keyspace { durability: Durability::Sync, ..keyspace(DEFAULT_KEYSPACE, n, r, w) };
     let before = state.clone();
     let plan = state.plan_keyspace(&to(3, 2, 2)).unwrap();
-    assert_eq!(state, before, "nothing is asked for");
+    assert_eq!(state, before, "a plan changes nothing");
     assert_eq!((plan.epoch, plan.copies, plan.partitions, plan.moved, plan.slots), (state.epoch, 3, 16, 16, 48));
     assert!(plan.loads.iter().all(|load| load.after == 16 && load.before + load.gains == 16 && load.loses == 0));
     let planned: BTreeMap<PartitionId, Vec<NodeId>> =
@@ -356,17 +356,17 @@ fn a_plan_of_another_number_of_copies_is_what_the_change_makes() {
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().waits, planned);
     complete(&mut state);
-    // Of three owners of which two hold a write, the two that stay may be one holder: they fetch as well.
+    // With W = 2 of 3, only one of the two remaining owners may have a write. So both of them fetch.
     let plan = state.plan_keyspace(&to(2, 1, 2)).unwrap();
     assert_eq!((plan.partitions, plan.moved, plan.slots), (16, 32, 32));
     assert_eq!(plan.loads.iter().map(|load| load.loses).sum::<u32>(), 16);
     let moved = |r, w| state.plan_keyspace(&to(3, r, w)).unwrap().moved;
-    assert_eq!((moved(3, 1), moved(1, 3)), (0, 48), "two of three hold what one will be asked for");
+    assert_eq!((moved(3, 1), moved(1, 3)), (0, 48), "R = 1 needs each write on all owners");
     assert!(matches!(state.plan_keyspace(&to(4, 3, 3)), Err(Refusal::Invalid(_))));
 }
 
 #[test]
-fn a_plan_counts_the_wider_ring_that_more_copies_need() {
+fn a_plan_includes_the_wider_ring_that_a_larger_n_needs() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), accept(4)]);
     begin(&mut state);

@@ -1,4 +1,4 @@
-//! How keyspaces are dropped.
+//! Tests of dropping keyspaces.
 
 use super::*;
 
@@ -7,16 +7,16 @@ fn drop_of(name: &str) -> Entry {
 }
 
 #[test]
-fn a_dropped_keyspace_leaves_its_name_free_and_its_id_used() {
+fn the_name_of_a_dropped_keyspace_can_be_reused_but_not_its_id() {
     let mut state = formed();
     state.apply(&create("a", 3, 2, 2)).unwrap();
     let (old, _) = state.keyspace("a").unwrap();
     check_refusal("n2 may run an earlier release", &state, &drop_of("a"), Why::Invalid("earlier release"));
     state.level = DROP_LEVEL;
     check_refusal("there is no b", &state, &drop_of("b"), Why::Unknown);
-    check_refusal("clients use it", &state, &drop_of(DEFAULT_KEYSPACE), Why::Invalid("name no keyspace"));
+    check_refusal("the default keyspace stays", &state, &drop_of(DEFAULT_KEYSPACE), Why::Invalid("name no keyspace"));
     let stale = Entry::DropKeyspace { keyspace: "a".into(), seen: Some(Epoch(state.epoch.0 - 1)) };
-    check_refusal("something has changed since", &state, &stale, Why::Stale);
+    check_refusal("the plan is outdated", &state, &stale, Why::Stale);
     let (epoch, dropped) = (state.epoch, state.dropped_keyspaces());
     assert_eq!(state.apply(&drop_of("a")), Ok(Applied::Keyspace(old)));
     assert_eq!((state.keyspace("a"), state.epoch.0, state.is_dropped(old)), (None, epoch.0 + 1, true));
@@ -58,7 +58,7 @@ fn a_name_is_held_until_each_member_has_applied_its_drop_or_is_dead() {
     let applied = |node, epoch| Entry::DropsApplied { node: NodeId(node), epoch };
     state.apply(&applied(1, state.epoch)).unwrap();
     state.apply(&applied(2, first)).unwrap();
-    check_refusal("n2 has said so", &state, &applied(2, first), Why::Order("waits for n2"));
+    check_refusal("n2 has already reported", &state, &applied(2, first), Why::Order("waits for n2"));
     assert_eq!((held_for(&state, "a"), held_for(&state, "b"), held_for(&state, "c")), (vec![3], vec![2, 3], vec![]));
     assert_eq!(state.unreported_drop(NodeId(2)), Some(state.epoch));
 
@@ -75,7 +75,7 @@ fn the_number_of_held_names_is_bounded() {
     let held = HeldName { dropped_in: state.epoch, waits: [NodeId(3)].into() };
     state.held_names = (0..held_names::HELD_NAMES_MAX).map(|i| (format!("k{i}"), held.clone())).collect();
     state.apply(&create("a", 1, 1, 1)).unwrap();
-    check_refusal("n3 is away", &state, &drop_of("a"), Why::Invalid("4096"));
+    check_refusal("n3 is down", &state, &drop_of("a"), Why::Invalid("4096"));
 }
 
 /// Nodes store these bytes, so later releases must read them.

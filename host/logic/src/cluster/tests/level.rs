@@ -26,12 +26,12 @@ fn the_level_waits_for_every_living_member() {
     let entry = state.level_entry(|node, _| (node != NodeId(4)).then_some(1)).unwrap();
     let epoch = state.epoch;
     state.apply(&entry).unwrap();
-    assert_eq!((state.level, state.epoch), (1, epoch), "owners need not agree on it");
+    assert_eq!((state.level, state.epoch), (1, epoch), "a new level does not advance the epoch");
     check_refusal("a level is reached once", &state, &level(&state, 1), Why::Order("already"));
 }
 
 #[test]
-fn a_process_that_started_after_the_question_stops_the_entry() {
+fn a_level_entry_is_refused_if_a_member_restarted_after_the_poll() {
     let mut state = formed();
     let entry = state.level_entry(all_support(1)).unwrap();
     state.apply(&open(2, 22)).unwrap();
@@ -48,7 +48,7 @@ fn a_cluster_that_forms_waits_for_all_expected_members() {
 }
 
 proptest! {
-    /// Members start, join and are declared dead in any order, with any release, and the leader asks at any time.
+    /// Members of any release start, join and are declared dead in any order. The leader polls them at any time.
     #[test]
     fn no_member_is_behind_the_level(steps in prop::collection::vec((1u64..6, 0u32..3, 0u8..4), 1..60)) {
         let mut state = formed();

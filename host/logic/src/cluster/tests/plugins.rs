@@ -1,4 +1,4 @@
-//! The life of plugins, as entries alone: how code gets to the nodes is tested where it is.
+//! Tests of the plugin life cycle in the state machine alone, without distributing plugins to nodes.
 
 use super::*;
 use crate::port::{Policy, Role};
@@ -62,7 +62,7 @@ fn apply(state: &mut State, entries: &[Entry]) {
     }
 }
 
-/// Three members, and the first version of a plugin that all of them hold.
+/// A cluster of three members that all have the first version of a plugin.
 fn armed() -> State {
     let mut state = formed();
     apply(&mut state, &[install(1, 2, "1.0.0"), hold(1, 1), hold(1, 3)]);
@@ -71,7 +71,7 @@ fn armed() -> State {
 
 fn refused(state: &State, entry: &Entry) -> Refusal {
     let mut changed = state.clone();
-    let refusal = changed.apply(entry).expect_err("it is refused");
+    let refusal = changed.apply(entry).expect_err("the entry is refused");
     assert_eq!(&changed, state, "{entry:?}: the state changed");
     refusal
 }
@@ -98,16 +98,16 @@ pub(super) fn entries() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// What holds in every state that entries can lead to.
+/// Asserts the plugin invariants of every reachable state.
 pub(super) fn check_invariants(state: &State) {
     assert!(state.plugins.len() <= PLUGINS_MAX);
     let mut names: Vec<String> = state.plugins.values().map(Plugin::full_name).collect();
     names.sort_unstable();
-    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "one name, two codes");
+    assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "two plugins have the same name and version");
     for plugin in state.plugins.values() {
-        assert!(plugin.holders.iter().all(|node| state.members.contains_key(node)), "a stranger holds it");
+        assert!(plugin.holders.iter().all(|node| state.members.contains_key(node)), "a holder is not a member");
         let waits = !state.plugin_waits(plugin).is_empty();
-        assert!(plugin.armed.is_some() || plugin.quarantine.is_some() || waits, "all hold it, and it is not armed");
+        assert!(plugin.armed.is_some() || plugin.quarantine.is_some() || waits, "a ready plugin is not armed");
         assert!(plugin.armed.is_none_or(|epoch| epoch <= state.epoch));
     }
     for (keyspace, candidate) in &state.shadows {
@@ -120,7 +120,7 @@ pub(super) fn check_invariants(state: &State) {
         assert_eq!(keyspace.policy().resolver == ResolverHash::NOBODY, keyspace.quarantined);
         match plugin {
             Some(plugin) => assert!(plugin.armed.is_some() && keyspace.resolver == plugin.full_name()),
-            None => assert!(!keyspace.resolver.contains('@'), "a keyspace is settled by code that is not there"),
+            None => assert!(!keyspace.resolver.contains('@'), "a keyspace uses a plugin that is not installed"),
         }
     }
 }
@@ -130,16 +130,16 @@ fn the_first_quarantine_ends_by_itself_and_the_next_one_does_not() {
     let mut state = armed();
     let ends = |state: &State| state.paused().next().map(|(plugin, since)| Entry::ResumePlugin { plugin, since });
     apply(&mut state, &[pause(1, 2), pause(1, 3)]);
-    let first = ends(&state).expect("it ends by itself");
+    let first = ends(&state).expect("the quarantine is temporary");
     apply(&mut state, std::slice::from_ref(&first));
     assert!(state.plugins[&code(1)].quarantine.is_none());
     assert!(matches!(refused(&state, &first), Refusal::Order(_)), "another node was faster");
     apply(&mut state, &[pause(1, 2)]);
     assert_eq!((ends(&state), state.ends_by_itself(code(1))), (None, false));
-    // After an operator has looked at it, it has another chance.
+    // After an operator has released the plugin, its next quarantine is temporary again.
     apply(&mut state, &[release(1), pause(1, 2)]);
     assert!(state.ends_by_itself(code(1)));
-    // What an operator stops stays so, also if it was paused before.
+    // An operator's quarantine is permanent, even if it replaces a temporary one.
     apply(&mut state, &[quarantine(1, 3)]);
     assert_eq!((ends(&state), state.plugins[&code(1)].quarantine.as_ref().unwrap().node), (None, NodeId(3)));
     apply(&mut state, &[release(1), quarantine(1, 1)]);
@@ -155,7 +155,7 @@ fn a_plugin_is_armed_at_the_epoch_in_which_the_last_member_holds_it() {
         epochs.push(state.epoch.0);
     }
     let first = epochs[0];
-    assert_eq!(epochs, [first, first + 1, first + 1, first + 1, first + 1], "to hold something changes no epoch");
+    assert_eq!(epochs, [first, first + 1, first + 1, first + 1, first + 1], "only the install begins an epoch");
     let plugin = &state.plugins[&code(1)];
     assert_eq!((plugin.armed, state.plugin_waits(plugin)), (None, vec![NodeId(3)]));
     match refused(&state, &alter_to(1, "1.0.0")) {
@@ -168,7 +168,7 @@ fn a_plugin_is_armed_at_the_epoch_in_which_the_last_member_holds_it() {
     assert_eq!(state.plugins[&code(1)].armed, Some(Epoch(first + 2)));
     let (hash, plugin) = state.plugin("biggest@1.0.0").unwrap();
     assert_eq!((hash, plugin.full_name()), (code(1), "biggest@1.0.0".to_string()));
-    assert_eq!(state.plugin("biggest").map(|(hash, _)| hash), Some(code(1)), "while there is one of that name");
+    assert_eq!(state.plugin("biggest").map(|(hash, _)| hash), Some(code(1)), "the name alone is unambiguous");
     let told: Vec<&str> = state.history.iter().map(|event| event.what.as_str()).collect();
     assert!(told.ends_with(&[
         "plugin biggest@1.0.0 was installed through n2",
@@ -187,24 +187,24 @@ fn an_upgrade_and_a_rollback_are_one_entry_each_at_an_epoch_of_their_own() {
     }
     let first = seen[0].0;
     assert_eq!(seen, [(first, code(1)), (first + 1, code(2)), (first + 2, code(1))]);
-    assert_eq!(state.plugin("biggest"), None, "there are two of that name");
+    assert_eq!(state.plugin("biggest"), None, "the name alone is ambiguous");
 }
 
 #[test]
-fn a_name_and_a_version_are_one_code_for_ever() {
+fn a_name_and_a_version_identify_exactly_one_plugin() {
     let state = armed();
     match refused(&state, &install(2, 1, "1.0.0")) {
         Refusal::PluginExists { plugin, hash } => assert_eq!((&plugin[..], hash), ("biggest@1.0.0", code(1))),
         other => panic!("{other:?}"),
     }
-    assert!(matches!(refused(&state, &install(1, 1, "1.0.1")), Refusal::Invalid(_)), "nor is one code two versions");
+    assert!(matches!(refused(&state, &install(1, 1, "1.0.1")), Refusal::Invalid(_)), "one hash has one version");
     assert!(matches!(refused(&state, &alter_to(1, "1.0.1")), Refusal::Invalid(_)));
     for version in ["", "1 0", "1@0", "\n", &"1".repeat(VERSION_BYTES_MAX + 1)] {
         assert!(matches!(refused(&state, &install(3, 1, version)), Refusal::Invalid(_)), "{version:?}");
     }
     assert!(matches!(refused(&state, &install(3, 9, "2")), Refusal::NodeUnknown { .. }));
     assert!(matches!(refused(&State { ring: None, ..state.clone() }, &install(3, 1, "2")), Refusal::Order(_)));
-    assert!(matches!(refused(&state, &install(7, 1, "2")), Refusal::Invalid(_)), "what every node has is not uploaded");
+    assert!(matches!(refused(&state, &install(7, 1, "2")), Refusal::Invalid(_)), "the plugin is built in");
     assert!(matches!(refused(&state, &hold(3, 1)), Refusal::PluginUnknown(_)));
     assert!(matches!(refused(&state, &hold(1, 9)), Refusal::NodeUnknown { .. }));
     let causal = Keyspace { name: "carts".into(), causal: true, ..settled_by(1, "1.0.0") };
@@ -212,7 +212,7 @@ fn a_name_and_a_version_are_one_code_for_ever() {
 }
 
 #[test]
-fn code_serves_keyspaces_that_ask_for_what_it_is() {
+fn a_keyspace_can_use_only_a_plugin_with_the_matching_role() {
     let mut state = armed();
     apply(&mut state, &[install_as(Role::Merger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
     apply(&mut state, &[install_as(Role::DataType, 3, 1, "3.0.0"), hold(3, 2), hold(3, 3)]);
@@ -234,11 +234,11 @@ fn code_serves_keyspaces_that_ask_for_what_it_is() {
     let plain = Keyspace { name: "plain".into(), role: Role::Merger, ..settled_by(2, "2.0.0") };
     assert!(matches!(refused(&state, &Entry::CreateKeyspace { keyspace: plain }), Refusal::Invalid(_)), "not causal");
     let same = install_as(Role::Resolver, 2, 1, "2.0.0");
-    assert!(matches!(refused(&state, &same), Refusal::Invalid(_)), "one code has one role");
+    assert!(matches!(refused(&state, &same), Refusal::Invalid(_)), "one plugin has one role");
 }
 
 #[test]
-fn a_keyspace_that_keeps_siblings_may_have_them_merged_or_not() {
+fn a_causal_keyspace_can_switch_between_keeping_and_merging_siblings() {
     let mut state = armed();
     apply(&mut state, &[install_as(Role::Merger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
     let keeps = Keyspace { name: "carts".into(), causal: true, ..super::keyspace("carts", 3, 2, 2) };
@@ -253,7 +253,7 @@ fn a_keyspace_that_keeps_siblings_may_have_them_merged_or_not() {
 }
 
 #[test]
-fn a_resolver_that_looks_at_values_at_write_takes_turns_with_others_where_nothing_expires() {
+fn a_write_merger_needs_a_keyspace_that_is_not_causal_and_has_no_ttl() {
     let mut state = armed();
     apply(&mut state, &[install_as(Role::Settler, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
     let settled = |ttl_ms| Keyspace { role: Role::Settler, ttl_ms, ..settled_by(2, "2.0.0") };
@@ -273,7 +273,7 @@ fn a_resolver_that_looks_at_values_at_write_takes_turns_with_others_where_nothin
 }
 
 #[test]
-fn what_a_keyspace_uses_stays_and_what_nobody_uses_goes() {
+fn a_plugin_can_be_removed_only_if_no_keyspace_uses_it() {
     let mut state = armed();
     apply(&mut state, &[alter_to(1, "1.0.0")]);
     match refused(&state, &remove(1)) {
@@ -288,7 +288,7 @@ fn what_a_keyspace_uses_stays_and_what_nobody_uses_goes() {
 }
 
 #[test]
-fn in_quarantine_nobody_is_asked_until_it_ends_or_the_keyspace_gets_another_resolver() {
+fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     let mut state = armed();
     apply(&mut state, &[alter_to(1, "1.0.0")]);
     let epoch = state.epoch;
@@ -297,7 +297,7 @@ fn in_quarantine_nobody_is_asked_until_it_ends_or_the_keyspace_gets_another_reso
     assert_eq!((quarantined.node, quarantined.since, state.epoch), (NodeId(3), Epoch(epoch.0 + 1), Epoch(epoch.0 + 1)));
     assert_eq!(policy(&state).resolver, ResolverHash::NOBODY);
 
-    // Its other settings can be altered meanwhile, and whoever alters them does not decide about the quarantine.
+    // Other settings of the keyspace can still be altered, and that does not end the quarantine.
     let altered = Keyspace { r: 1, w: 3, ..settled_by(1, "1.0.0") };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: altered.clone() }]);
     assert_eq!(policy(&state).resolver, ResolverHash::NOBODY);
@@ -312,20 +312,20 @@ fn in_quarantine_nobody_is_asked_until_it_ends_or_the_keyspace_gets_another_reso
     assert!(matches!(refused(&state, &long), Refusal::Invalid(_)));
 }
 
-/// What shadows the default keyspace.
+/// The trial in the default keyspace, if any.
 fn shadowing(state: &State) -> Option<Shadow> {
     state.shadowed().get(&state.keyspace(DEFAULT_KEYSPACE).unwrap().0).copied()
 }
 
 #[test]
-fn an_armed_plugin_shadows_a_keyspace_until_somebody_says_so_or_it_settles_it_or_goes() {
+fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
     let mut state = armed();
     let epoch = state.epoch;
     apply(&mut state, &[shadow(1, "default", true), shadow(1, "default", true)]);
-    assert_eq!(state.epoch, Epoch(epoch.0 + 1), "to say it twice changes nothing");
+    assert_eq!(state.epoch, Epoch(epoch.0 + 1), "a repeated entry changes nothing");
     assert_eq!(shadowing(&state), Some(Shadow { active: code(7), candidate: code(1), runs: true }));
     assert_eq!((policy(&state).resolver, state.plugin_shadows(code(1))), (code(7), vec!["default".to_string()]));
-    assert!(state.plugin_keyspaces(code(1)).is_empty(), "it settles nothing");
+    assert!(state.plugin_keyspaces(code(1)).is_empty(), "a shadow is the resolver of no keyspace");
     assert_eq!(state.history.back().unwrap().what, "plugin biggest@1.0.0 shadows keyspace \"default\"");
 
     let ends = [shadow(1, "default", false), alter_to(1, "1.0.0"), remove(1)];
@@ -334,24 +334,24 @@ fn an_armed_plugin_shadows_a_keyspace_until_somebody_says_so_or_it_settles_it_or
         apply(&mut state, std::slice::from_ref(&end));
         assert_eq!(shadowing(&state), None, "{end:?}");
     }
-    // Another definition with the same resolver leaves it alone, and another candidate takes its place.
+    // An alter that keeps the resolver keeps the shadow too. A new candidate replaces the old one.
     apply(&mut state, &[alter("default", 3, 1, 3), install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3)]);
     assert!(shadowing(&state).is_some());
     apply(&mut state, &[shadow(2, "default", true)]);
     assert_eq!(shadowing(&state).unwrap().candidate, code(2));
-    // Where it does not shadow, it can't end.
+    // Ending a trial that is not running is refused.
     assert!(matches!(refused(&state, &shadow(1, "default", false)), Refusal::Invalid(_)));
 }
 
 #[test]
-fn in_quarantine_a_candidate_is_not_asked_and_none_is_named() {
+fn a_quarantine_suspends_a_shadow_and_prevents_a_new_one() {
     let mut state = armed();
     apply(&mut state, &[shadow(1, "default", true), quarantine(1, 2)]);
     assert!(!shadowing(&state).unwrap().runs);
-    assert_eq!(policy(&state).resolver, code(7), "the keyspace notices nothing");
+    assert_eq!(policy(&state).resolver, code(7), "the keyspace keeps its resolver");
     apply(&mut state, &[release(1)]);
     assert!(shadowing(&state).unwrap().runs);
-    // Nor is one asked beside a resolver that is not asked.
+    // The candidate is also suspended while the keyspace's resolver is in quarantine.
     apply(&mut state, &[install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3), alter_to(1, "1.0.0")]);
     apply(&mut state, &[shadow(2, "default", true), quarantine(1, 2)]);
     assert!(!shadowing(&state).unwrap().runs);
@@ -360,7 +360,7 @@ fn in_quarantine_a_candidate_is_not_asked_and_none_is_named() {
 }
 
 #[test]
-fn only_armed_resolvers_of_the_kind_of_the_keyspaces_own_shadow_it() {
+fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
     let mut state = armed();
     apply(&mut state, &[install(2, 1, "1.1.0")]);
     for (role, plugin) in [(Role::Merger, 3), (Role::Merger, 4), (Role::DataType, 5)] {
@@ -395,11 +395,11 @@ fn only_armed_resolvers_of_the_kind_of_the_keyspaces_own_shadow_it() {
     apply(&mut state, &[shadow(4, "carts", true)]);
     let keeps = Keyspace { name: "carts".into(), causal: true, ..super::keyspace("carts", 3, 2, 2) };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: keeps }]);
-    assert!(state.shadows.is_empty(), "beside a resolver that merges nothing it has no place");
+    assert!(state.shadows.is_empty(), "a read merger can't shadow a resolver that keeps siblings");
 }
 
 #[test]
-fn whoever_left_or_is_dead_is_not_waited_for_and_who_joins_later_disarms_nothing() {
+fn arming_ignores_dead_members_and_a_later_join_does_not_disarm() {
     let mut state = formed();
     apply(&mut state, &[install(1, 1, "1.0.0"), hold(1, 2)]);
     let replace = Wish::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
@@ -414,7 +414,7 @@ fn whoever_left_or_is_dead_is_not_waited_for_and_who_joins_later_disarms_nothing
 }
 
 #[test]
-fn what_was_quarantined_before_it_was_armed_is_armed_by_its_release() {
+fn a_plugin_quarantined_before_arming_is_armed_when_it_is_released() {
     let mut state = formed();
     apply(&mut state, &[install(1, 1, "1.0.0"), quarantine(1, 2), hold(1, 2), hold(1, 3)]);
     assert_eq!(state.plugins[&code(1)].armed, None);

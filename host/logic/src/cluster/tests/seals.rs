@@ -1,4 +1,4 @@
-//! Claims about what is closed and sealed.
+//! Tests of tombstone GC in the state machine: closing epochs and advancing watermarks.
 
 use super::*;
 use crate::model::time::Hlc;
@@ -6,13 +6,13 @@ use crate::model::time::Hlc;
 const P0: PartitionId = PartitionId(0);
 const N3: NodeId = NodeId(3);
 
-/// Three nodes in epoch 20, each with all partitions.
+/// A cluster of three nodes in epoch 20. Each node owns all partitions.
 fn formed() -> State {
     let mut state = joined();
     let form = state.form_entry().expect("all have joined");
-    state.apply(&form).map(drop).expect("the ring is right");
+    state.apply(&form).map(drop).expect("the ring is valid");
     while state.epoch < Epoch(20) {
-        state.apply(&Entry::Advance).map(drop).expect("time passes");
+        state.apply(&Entry::Advance).map(drop).expect("the epoch advances");
     }
     state
 }
@@ -44,7 +44,7 @@ fn mark(epoch: u64, clock: u64) -> Mark {
 }
 
 #[test]
-fn an_epoch_is_closed_when_every_member_has_left_it_at_the_least_of_their_clocks() {
+fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
     let mut state = formed();
     must(&mut state, [drained(1, 10, 100), drained(2, 10, 90)]);
     assert_eq!((state.closed(), state.undrained().collect::<Vec<_>>()), (Mark::default(), vec![N3]));
@@ -53,17 +53,17 @@ fn an_epoch_is_closed_when_every_member_has_left_it_at_the_least_of_their_clocks
 }
 
 #[test]
-fn a_clock_that_was_said_of_a_later_epoch_says_nothing_of_an_earlier_one() {
+fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // The first may stamp in epochs 11 and 12 below 300.
+    // Node 1 may have assigned timestamps below 300 in epochs 11 and 12.
     assert_eq!(state.closed(), mark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
-    assert_eq!(state.closed(), mark(12, 95), "of the third, its word of epoch 10 counts");
+    assert_eq!(state.closed(), mark(12, 95), "the report of n3 for epoch 10 counts");
 }
 
 #[test]
-fn a_member_says_it_once_of_epochs_that_it_can_have_left_and_as_the_process_that_it_is() {
+fn duplicate_early_and_outdated_drained_reports_are_refused() {
     let mut state = formed();
     must(&mut state, [drained(1, 10, 100)]);
     refused(&mut state, &drained(1, 10, 100));
@@ -72,20 +72,20 @@ fn a_member_says_it_once_of_epochs_that_it_can_have_left_and_as_the_process_that
     refused(&mut state, &drained(7, 10, 200));
     must(&mut state, [open(1, 12)]);
     refused(&mut state, &drained(1, 11, 200));
-    assert_eq!(state.drained(NodeId(1)), mark(10, 100), "what it said as the process before still holds");
+    assert_eq!(state.drained(NodeId(1)), mark(10, 100), "the report of the previous process stays valid");
 }
 
 #[test]
-fn nobody_waits_for_a_dead_member_but_for_every_new_one() {
+fn closing_an_epoch_waits_for_joining_members_but_not_for_dead_ones() {
     let mut state = formed();
     must(&mut state, [open(4, 41), drained(1, 10, 100), drained(2, 10, 90), drained(3, 10, 95)]);
-    assert_eq!(state.closed(), Mark::default(), "the fourth may coordinate writes as well");
+    assert_eq!(state.closed(), Mark::default(), "n4 may coordinate writes as well");
     let wish = Wish::Leave { node: NodeId(4), dead: true };
     must(&mut state, [Entry::Change { wish, seen: None }]);
     assert_eq!(state.closed(), mark(10, 90));
 }
 
-/// The same, with epoch 10 closed.
+/// A cluster of three nodes in epoch 20, with epoch 10 closed.
 fn closed() -> State {
     let mut state = formed();
     must(&mut state, [drained(1, 10, 100), drained(2, 10, 90), drained(3, 10, 95)]);
@@ -93,7 +93,7 @@ fn closed() -> State {
 }
 
 #[test]
-fn a_partition_is_sealed_when_all_its_owners_have_confirmed_it() {
+fn the_watermark_advances_when_all_owners_have_confirmed_the_partition() {
     let mut state = closed();
     let early = confirm(&state, 1, 11);
     refused(&mut state, &early);
@@ -108,7 +108,7 @@ fn a_partition_is_sealed_when_all_its_owners_have_confirmed_it() {
 }
 
 #[test]
-fn the_owner_that_is_furthest_behind_decides_how_far_a_partition_is_sealed() {
+fn the_slowest_owner_decides_the_watermark_of_a_partition() {
     let mut state = closed();
     let first = [confirm(&state, 1, 10), confirm(&state, 2, 10)];
     must(&mut state, first);
@@ -121,7 +121,8 @@ fn the_owner_that_is_furthest_behind_decides_how_far_a_partition_is_sealed() {
     assert_eq!(state.sealed(P0), mark(11, 200));
 }
 
-/// The same with a fourth member that is to own its share, and a partition that moves.
+/// A cluster with epoch 10 closed that moves data to a fourth member. Also returns a moving partition, and its old and
+/// new owners.
 fn moving() -> (State, PartitionId, Vec<NodeId>) {
     let mut state = closed();
     must(&mut state, [open(4, 41)]);
@@ -135,7 +136,7 @@ fn moving() -> (State, PartitionId, Vec<NodeId>) {
     must(&mut state, [confirm]);
     let begin = state.due().expect("a change is due");
     must(&mut state, [begin]);
-    let next = state.change.as_ref().expect("it is under way").next.owners(partition, 3);
+    let next = state.change.as_ref().expect("the change is running").next.owners(partition, 3);
     let mut all: Vec<NodeId> = state.owners(partition, 3).iter().chain(next).copied().collect();
     all.sort_unstable();
     all.dedup();
@@ -143,7 +144,7 @@ fn moving() -> (State, PartitionId, Vec<NodeId>) {
 }
 
 #[test]
-fn what_was_confirmed_before_a_change_counts_for_nothing() {
+fn a_change_voids_the_confirmations_of_moving_partitions() {
     let (mut state, partition, all) = moving();
     assert_eq!((state.awaits(partition), state.confirmed(partition, NodeId(1))), (Awaited::Change, Epoch(0)));
     let confirm = |changes| Entry::Confirm { node: NodeId(1), closed: Epoch(10), changes, partitions: vec![partition] };
@@ -153,7 +154,7 @@ fn what_was_confirmed_before_a_change_counts_for_nothing() {
 }
 
 #[test]
-fn after_a_change_all_who_had_to_do_with_a_partition_must_be_rid_of_what_is_not_theirs() {
+fn after_a_move_all_old_and_new_owners_must_report_rid_before_a_confirm() {
     let (mut state, partition, all) = moving();
     let rid = |node: NodeId, changes| Entry::Rid { node, changes };
     refused(&mut state, &rid(all[0], 1));
@@ -174,7 +175,7 @@ fn after_a_change_all_who_had_to_do_with_a_partition_must_be_rid_of_what_is_not_
 }
 
 #[test]
-fn clocks_of_closings_are_remembered_as_long_as_a_seal_goes_by_them() {
+fn the_clock_of_a_closed_epoch_is_kept_while_a_watermark_refers_to_it() {
     let mut state = closed();
     let all = [1, 2, 3].map(|node| confirm(&state, node, 10));
     must(&mut state, all);

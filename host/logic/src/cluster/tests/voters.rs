@@ -5,7 +5,7 @@ fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
-/// A formed cluster in which each member has a zone, by node id from 1.
+/// A formed cluster with one member for each of `zones`. Node ids count from 1.
 fn in_zones(zones: &[&str]) -> State {
     let mut state = formed();
     let member = state.members[&NodeId(1)].clone();
@@ -18,13 +18,13 @@ fn stands(state: &mut State, node: u64, standing: Standing) {
     state.members.get_mut(&NodeId(node)).unwrap().standing = standing;
 }
 
-/// The next voters if every node answers and those follow the log.
+/// The next voters if every node answers, and the nodes in `follows` have caught up with the log.
 fn next(voting: &[u64], zones: &[&str], follows: &[u64]) -> Option<BTreeSet<NodeId>> {
     in_zones(zones).next_voters(&set(voting), |node| follows.contains(&node.0), |_| true)
 }
 
 #[test]
-fn voters_are_few_and_odd() {
+fn there_are_at_most_five_voters_and_an_odd_number_above_two() {
     assert_eq!(next(&[1], &[""], &[]), None, "alone");
     assert_eq!(next(&[1], &["", ""], &[2]), Some(set(&[1, 2])), "two of two");
     assert_eq!(next(&[1], &["", "", ""], &[2]), Some(set(&[1, 2])), "n3 does not follow yet");
@@ -43,14 +43,14 @@ fn voters_are_spread_over_zones() {
 }
 
 #[test]
-fn the_founder_votes_alone_until_all_are_there() {
+fn the_bootstrap_node_votes_alone_until_all_expected_members_have_joined() {
     let mut state = after(&[found(), open(1, 11), open(2, 21)]);
     assert_eq!(state.next_voters(&set(&[1]), |_| true, |_| true), None, "the third has not joined");
     state.apply(&open(3, 31)).unwrap();
     assert_eq!(
         state.next_voters(&set(&[1]), |_| true, |_| true),
         Some(set(&[1, 2, 3])),
-        "never two, of which both count"
+        "one voter becomes three, without a step of two"
     );
 }
 
@@ -70,20 +70,20 @@ fn members_that_leave_or_are_dead_lose_their_vote() {
 }
 
 #[test]
-fn a_change_waits_for_both_majorities_and_the_silent_lose_their_vote_first() {
+fn a_voter_change_needs_both_majorities_and_drops_silent_voters_first() {
     let mut state = in_zones(&[""; 5]);
     let alive = |node: NodeId| node.0 >= 3;
     let five = set(&[1, 2, 3, 4, 5]);
     assert_eq!(state.next_voters(&five, |_| true, alive), None, "n1 and n2 may come back");
     stands(&mut state, 5, Standing::Leaving);
-    assert_eq!(state.next_voters(&five, |_| true, alive), Some(set(&[1, 3, 4])), "a majority of them answers");
-    assert_eq!(state.next_voters(&five, |_| true, |node| node.0 >= 4), None, "no majority of the present ones does");
+    assert_eq!(state.next_voters(&five, |_| true, alive), Some(set(&[1, 3, 4])), "both majorities answer");
+    assert_eq!(state.next_voters(&five, |_| true, |node| node.0 >= 4), None, "the present voters have no majority");
     let two = in_zones(&["", ""]);
     assert_eq!(two.next_voters(&set(&[1]), |_| true, |node| node.0 == 1), None, "both would be needed");
 }
 
 proptest! {
-    /// All nodes went down. They start in any order, and some go down again: no leader takes a vote away.
+    /// After all nodes went down, they start in any order, and some go down again. No leader removes a voter.
     #[test]
     fn no_order_of_starts_shrinks_the_voters(
         zones in prop::collection::vec(0usize..4, 1..8),
@@ -101,9 +101,9 @@ proptest! {
         }
     }
 
-    /// Members come, leave and die while others are silent.
+    /// Members join, leave and die while other members do not respond.
     #[test]
-    fn silence_alone_costs_no_vote(steps in prop::collection::vec((1u64..8, 0u8..4, any::<u8>()), 1..40)) {
+    fn a_silent_voter_keeps_its_vote(steps in prop::collection::vec((1u64..8, 0u8..4, any::<u8>()), 1..40)) {
         let mut state = in_zones(&["", "a", "b", "a", "b", "c", ""]);
         let mut voters = set(&[1]);
         for (node, standing, up) in steps {
@@ -111,7 +111,7 @@ proptest! {
             stands(&mut state, node, standing);
             let answers = |node: NodeId| up >> node.0 & 1 == 1;
             let Some(next) = state.next_voters(&voters, answers, answers) else { continue };
-            prop_assert!(2 * next.iter().filter(|node| answers(**node)).count() > next.len(), "nothing confirms it");
+            prop_assert!(2 * next.iter().filter(|node| answers(**node)).count() > next.len(), "no majority answers");
             let silenced = voters.difference(&next).find(|node| {
                 state.members[node].standing == Standing::Up && !answers(**node)
             });
