@@ -1,30 +1,37 @@
-//! What a node knows of its partitions by sums: how owners find out that they differ without reading a record.
+//! Maintains incremental digests of each partition, so that owners detect differences without reading records.
 //!
-//! Each (partition, epoch) has [`BUCKETS`] sums of 128 bits: the wrapping sum of [`contribution`] over all live
-//! versions stamped with that epoch. A write adds its own and subtracts what it replaced. Sums know no order and no
-//! grouping, so that every owner may reach them on its own way, and a range of epochs is one sum as well: epochs before
-//! the two latest ones are folded into a base, and an owner that has not folded yet adds up to the same.
+//! Each partition has [`BUCKETS`] digests of 128 bits for each epoch. A digest is the wrapping sum of [`contribution`]
+//! over the live versions of that bucket and epoch. A write adds its own contribution and subtracts those of the
+//! versions that it replaces. Addition ignores order and grouping, so owners with equal versions have equal digests.
 //!
-//! Keyspaces of fewer copies lie on fewer of a partition's owners. So sums are kept apart by keyspace, and two owners
-//! add up those of the keyspaces that both of them hold. A keyspace that gets another number of copies is added up by
-//! others then: no record is read for that, and nothing that was kept of it changes.
+//! The digest of several epochs is the sum of their digests. Epochs before the latest two are folded into a *base*. An
+//! owner that has not folded them yet computes the same total.
 //!
-//! # Why a log of deltas
+//! A keyspace with a lower replication factor is stored on fewer owners of a partition. So each keyspace has its own
+//! digests, and two owners add up those of the keyspaces that both store. Changing a replication factor only changes
+//! which digests are added. It reads no record and changes no stored digest.
 //!
-//! The promise is that after a crash the sums equal a recomputation from the records, exactly; the price may be 5 % of
-//! a put. A commit touches up to hundreds of random buckets: storing each sum beside its record would be a second put
-//! per put. So the sums live in memory (4 MiB per epoch for 256 partitions), changed by the one thread that commits,
-//! and each commit carries **one** more put in the same engine batch: its *deltas*, about 24 bytes per record. Whatever
-//! a crash leaves of the records, it leaves of the deltas.
+//! # Persistence
 //!
-//! To start again, a node needs the sums as of some commit and the deltas since. There is no checkpoint that would stop
-//! writers: for every [`FLUSH_EVERY`] deltas the commit under way also carries one *page*, the sums of one partition,
-//! the one whose stored form is the oldest. A page names the last commit in it, so that deltas before it are not added
-//! twice. Deltas older than all that pages lack are dropped. Hence bounds: memory is three epochs' sums per partition,
-//! the log is at most [`FLUSH_EVERY`] deltas per partition (12 MiB for 256 of them), a commit carries at most a few
-//! pages (usually none), and opening reads one log and one page per partition. All that is for each keyspace, and for
-//! one of few records it is as little as those (`part`). A page or delta whose checksum fails is not believed: then
-//! the sums are recomputed from the records.
+//! After a crash, the digests must exactly equal a recomputation from the records. This may cost at most 5 % of a put.
+//! A commit touches up to hundreds of random buckets, so storing each changed digest would double the number of puts.
+//!
+//! Instead, the digests are in memory (4 MiB per epoch for 256 partitions), and only the writer thread changes them.
+//! Each commit adds one put to its engine batch: a log entry with its *deltas*, about 24 bytes per record. So records
+//! and deltas survive a crash together.
+//!
+//! Recovery loads a checkpoint and replays the later deltas. Checkpoints are incremental and never stop writers. For
+//! every [`FLUSH_EVERY`] deltas, a commit also writes one *page*: the digests of the partition whose stored page is the
+//! most out of date. A page stores the number of its last commit, so that no delta is replayed twice. Log entries that
+//! no page needs are deleted.
+//!
+//! These bounds hold for each keyspace, and a keyspace with few records needs far less (module `part`):
+//! - Memory: the digests of three epochs per partition.
+//! - Log: [`FLUSH_EVERY`] deltas per partition, or 12 MiB for 256 partitions.
+//! - Commit: a few pages, usually none.
+//! - Recovery: reads the log, and one page per partition.
+//!
+//! If a page or a log entry fails its checksum, the digests are recomputed from the records.
 
 mod part;
 mod page;
@@ -43,27 +50,28 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// One sum per bucket.
+/// One digest for each bucket of a partition.
 pub type Sums = Vec<u128>;
 
-/// Which epochs a sum spans, as seen from the current one.
+/// The epochs that a digest covers, relative to the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
     /// All epochs before the previous one.
     Closed,
     /// The epoch before the current one.
     Previous,
-    /// The current epoch: it changes while clients write.
+    /// The current epoch, whose digests change while clients write.
     Open,
-    /// All of them, as a partition that moves is compared: a record may go from one epoch to another meanwhile.
+    /// All epochs. A moving partition is compared this way, because a write may move a record to another epoch during
+    /// the comparison.
     Any,
 }
 
 impl Age {
-    /// Those that owners compare apart, in that order.
+    /// The ages that anti-entropy compares separately, in the order of comparison.
     pub const ALL: [Self; 3] = [Self::Closed, Self::Previous, Self::Open];
 
-    /// The age of `epoch` when `current` is the current one; `None` for one that is still to come.
+    /// The age of `epoch` relative to `current`. Returns `None` for a future epoch.
     #[must_use]
     pub fn of(epoch: Epoch, current: Epoch) -> Option<Self> {
         match current.0.checked_sub(epoch.0)? {
@@ -73,81 +81,84 @@ impl Age {
         }
     }
 
-    /// Whether it spans `epoch` when `current` is the current one.
+    /// Whether this age includes `epoch`, given the `current` epoch.
     #[must_use]
     pub fn spans(self, epoch: Epoch, current: Epoch) -> bool {
         self == Self::Any || Self::of(epoch, current) == Some(self)
     }
 }
 
-/// Which sums: of a partition, for the keyspaces of at least so many copies ([`Digests::copies`]), of that age.
+/// The records that two owners compare: one partition, filtered by replication factor and epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
-    /// Which partition.
     pub partition: PartitionId,
-    /// Keyspaces of fewer copies are left out: they don't lie on both owners.
+    /// Excludes keyspaces with a lower replication factor, because only one of the two owners stores them.
     pub copies_min: u8,
-    /// The epoch that `age` is seen from.
+    /// The epoch that `age` is relative to.
     pub epoch: Epoch,
-    /// Which epochs.
     pub age: Age,
-    /// Up to where tombstones of the partition are gone, on both owners: one that has more would give them back.
+    /// The epoch up to which both owners have purged the partition. An owner that has purged less would send tombstones
+    /// back.
     pub purged: Epoch,
-    /// It is compared so that the partition can be sealed, up to here; zero: it is not.
+    /// The closed epoch to which this comparison helps advance the GC watermark. Zero if the comparison is not for
+    /// tombstone GC.
     pub closed: Epoch,
 }
 
-/// The change of one sum.
+/// A change to the digest of one bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Delta {
-    /// Which partition.
     pub partition: PartitionId,
-    /// The record's keyspace.
     pub keyspace: KeyspaceId,
-    /// Which bucket, below [`BUCKETS`].
+    /// The bucket's index, below [`BUCKETS`].
     pub bucket: u16,
-    /// Of which epoch's sum.
     pub epoch: Epoch,
-    /// What is added, wrapping.
+    /// The amount to add to the bucket's digest, with wrapping.
     pub sum: u128,
 }
 
-/// The sums of a node, as its writer and those who compare see them.
+/// A node's digests, shared by the writer thread and anti-entropy.
 ///
-/// One thread stages, commits and then settles: [`Self::stage`] before the engine's commit, [`Self::settle`] after it.
+/// Only the writer thread changes them. It calls [`Self::stage`] before each engine commit, and [`Self::finish`]
+/// afterwards.
 pub trait Digests: Send + Sync {
-    /// Owners of the records of a keyspace, the most in any table in force; `None` when this node has not heard of it.
+    /// The replication factor of a keyspace: the highest in any active ring. Returns `None` for an unknown keyspace.
     fn copies(&self, keyspace: KeyspaceId) -> Option<u8>;
 
-    /// What the batch that carries the change of the records must carry as well. The sums are as before.
+    /// Returns the changes that persist `deltas`. Commit them in one batch with the records. The digests in memory
+    /// don't change yet.
     fn stage(&self, deltas: Vec<Delta>) -> Batch;
 
-    /// The batch of the last [`Self::stage`] was committed (the sums change) or was not (they don't).
+    /// Applies the staged deltas if their batch was committed, and discards them otherwise.
     fn settle(&self, committed: bool);
 
-    /// The sums of a range; `None` when they can't be told apart any more: records of a later epoch are here already.
+    /// The digests of a range. Returns `None` if records of a later epoch are already stored, because the epochs can't
+    /// be separated then.
     fn sums(&self, range: Range) -> Option<Sums>;
 
-    /// What must be staged so that the sums of a bucket become those of its records, by keyspace and epoch.
+    /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
+    /// epoch.
     fn correct(&self, partition: PartitionId, bucket: u16, records: &BTreeMap<(KeyspaceId, Epoch), u128>)
     -> Vec<Delta>;
 
-    /// Partitions of which there are records, each with the copies of a keyspace that it has records of.
+    /// The partitions that have records, each paired with the replication factors of the keyspaces that have records
+    /// there.
     fn held(&self) -> Vec<(PartitionId, u8)>;
 
     /// The first bucket from `bucket` on in which the keyspace has records.
     fn filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
 
-    /// The first partition with sums of a dropped keyspace: one with an id below `next` that this node does not know.
+    /// The first partition that has digests of a dropped keyspace. A keyspace counts as dropped if it is unknown and
+    /// its id is below `next`.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
-    /// Those of `buckets` whose sums are not those of `records`.
+    /// The buckets within `buckets` whose digests differ from `records`, the digests recomputed from the store.
     fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16>;
 }
 
-/// Whoever holds a [`DigestTable`], under a lock mostly, and keeps sums as that does.
+/// Gives access to a [`DigestTable`], usually behind a lock. Every implementor gets [`Digests`].
 pub trait HoldsDigests: Send + Sync {
-    /// Works with the table. The lock is never held across a disk access.
+    /// Calls `work` with the table. The lock is never held across a disk access.
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T;
 }
 
@@ -194,15 +205,16 @@ impl<H: HoldsDigests> Digests for H {
     }
 }
 
-/// A run of buckets.
+/// A range of bucket indexes.
 pub type Buckets = core::ops::RangeInclusive<u16>;
 
-/// What records add up to, by keyspace, bucket and epoch.
+/// Digests computed from records, by keyspace, bucket and epoch.
 pub type Contributions = BTreeMap<(KeyspaceId, u16, Epoch), u128>;
 
-/// What one version adds to its bucket's sum. Part of the stored format, and the same on every owner.
+/// The hash that one version adds to its bucket's digest. It is part of the stored format, and must be equal on every
+/// owner.
 ///
-/// It needs no value, only the version's row: see [`crate::index::metadata`]. `key` is [`key_hash`] of the record.
+/// It depends only on the version's metadata, so no value is read. `key` is the record's [`key_hash`].
 #[must_use]
 pub fn contribution(key: u64, row: &Row) -> u128 {
     let mut bytes = [0; 57];
@@ -215,13 +227,14 @@ pub fn contribution(key: u64, row: &Row) -> u128 {
     xxh3_128_with_seed(&bytes, key)
 }
 
-/// The key of [`contribution`]: a hash of the engine key.
+/// Hashes an engine key for [`contribution`].
 #[must_use]
 pub fn key_hash(engine_key: &[u8]) -> u64 {
     xxh3_64(engine_key)
 }
 
-/// Adds to `deltas` what changes when the rows `before` of a record become `after`. Both are ordered by dot.
+/// Appends to `deltas` the digest changes for a record whose versions change from `before` to `after`. Both are ordered
+/// by dot.
 pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after: &[Row], deltas: &mut Vec<Delta>) {
     let Some(place) = Place::of_engine_key(engine_key) else { return };
     let (key, first) = (key_hash(engine_key), deltas.len());
@@ -237,14 +250,14 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
     }
 }
 
-/// The sum over all buckets: equal sums, equal roots.
+/// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(sums: &[u128]) -> u128 {
-    // Bucket numbers need not enter: a key's contribution depends on the key, and so on its bucket.
+    // The bucket index need not be hashed in: a contribution depends on the key, which determines the bucket.
     sums.iter().fold(0, |root, sum| root.wrapping_add(*sum))
 }
 
-/// No contribution in any bucket.
+/// The digests of an empty partition.
 #[must_use]
 pub fn nothing() -> Sums {
     alloc::vec![0; BUCKETS as usize]

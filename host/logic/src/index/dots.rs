@@ -1,37 +1,40 @@
-//! Names for the writes of causal keyspaces.
+//! Allocates the dots of writes in causal keyspaces (dotted version vectors).
 //!
-//! A context stays small only if the dots of one key have no gaps between them. So in causal keyspaces a dot is minted
-//! for each key by itself, by the one thread that changes this owner's records: one above the highest dot of this
-//! opening that the record knows, whether living or past.
+//! A causal context stays small only if the dots of a key have no gaps. So the writer thread counts dots for each key.
+//! The next counter is one above the highest counter of this boot in the record, whether live or superseded.
 //!
-//! That is safe as long as the record knows all of them. A record that was lost and came back from other owners may not
-//! know the latest ones, and a dot used twice is the worst bug of this family: others take the second write for the
-//! first one, which they know to be superseded, and drop it. So the first dot of a key in an opening is this node's
-//! clock of that moment, as is the first one after something was lost: above everything minted before, because the
-//! clock moves at least as fast as counters do. One gap, one span more.
+//! This is safe only while the record contains all dots that were allocated for it. A record that was lost and restored
+//! from other owners may lack the latest dots. A reused dot loses data: other owners mistake the second write for the
+//! superseded first write, and drop it.
+//!
+//! So the first counter of a key after a boot, or after a data loss, is this node's clock. The clock advances at least
+//! as fast as the counters, so it is above all earlier dots. Each such gap adds one span to the context.
 
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Something was lost and no dot was minted since.
+/// The value of `trusted_from` between a data loss and the next allocation of a dot.
 const LOST: u64 = u64::MAX;
 
-/// What one opening of a data directory knows about the dots that it minted. Shared by whoever changes its records.
+/// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct Mints {
-    /// Dots below this may have been minted for records that no longer know them.
+    /// The lower bound of trusted counters. A record whose highest counter is below it may lack dots that this node
+    /// allocated.
     trusted_from: AtomicU64,
 }
 
 impl Mints {
-    /// Records of this node were removed, or replaced by what other owners know of them. To be called before the next
-    /// write can come, by whoever quarantines, purges, or drops a partition.
+    /// Notes that records were lost, dropped, or restored from other owners. Scrub and partition drops must call this
+    /// before the next write.
     pub fn lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }
 
-    /// The counter of the next dot, given the `highest` of this opening that the record knows, and this node's clock
-    /// when the write was handed out: another one for each. `None`: the record knows a dot that was never minted.
+    /// Returns the counter of a record's next dot.
+    ///
+    /// `highest` is the highest counter of this boot in the record. `clock` is this node's clock when it issued the
+    /// write, and differs for each write. Returns `None` if the record contains a dot that was never allocated.
     #[must_use]
     pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<u64> {
         let mut from = self.trusted_from.load(Ordering::Acquire);
@@ -46,9 +49,10 @@ impl Mints {
         }
     }
 
-    /// As who this opening updates states of data types, to be asked after [`Self::next`]. A type counts on finding all
-    /// that it did as somebody in the state that it starts from, and after something was lost that may not be so: then
-    /// it is somebody else, by the clock since when, which is far from every incarnation.
+    /// Returns the actor id under which this node updates CRDT states. Call it after [`Self::next`].
+    ///
+    /// A CRDT requires that an actor's state contains all earlier updates of that actor, which may be false after a
+    /// data loss. So after a loss the id is the clock of the next allocation, which is far above every incarnation.
     #[must_use]
     pub fn actor(&self, incarnation: Incarnation) -> Incarnation {
         match self.trusted_from.load(Ordering::Acquire) {
@@ -65,9 +69,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     proptest! {
-        /// Records are lost, and come back without the latest dots: no dot is ever minted twice.
+        /// Records are lost at random and restored without their latest dots.
         #[test]
-        fn no_dot_is_minted_twice(
+        fn no_dot_is_allocated_twice(
             steps in prop::collection::vec((0u8..10, 1u64..4, any::<prop::sample::Index>()), 1..80),
         ) {
             let (mints, mut clock, mut minted, mut known) = (Mints::default(), 100, Vec::new(), None);
@@ -75,7 +79,7 @@ mod tests {
                 clock += pause;
                 if what == 0 {
                     mints.lost();
-                    // Another owner knew all of them up to some, or none.
+                    // The record is restored from an owner that has only a prefix of the dots, possibly empty.
                     let upto = back_to.index(minted.len() + 1);
                     known = minted[..upto].iter().copied().max();
                     continue;
@@ -90,18 +94,18 @@ mod tests {
     }
 
     #[test]
-    fn dots_of_one_key_have_no_gaps_until_something_is_lost() {
+    fn dots_of_one_key_have_no_gaps_until_data_is_lost() {
         let mints = Mints::default();
         assert_eq!(mints.next(None, 1_000), Some(1_000));
         assert_eq!(mints.next(Some(1_000), 2_000), Some(1_001));
         mints.lost();
-        assert_eq!(mints.next(Some(1_000), 3_000), Some(3_000), "1,001 was minted, and the record has forgotten it");
+        assert_eq!(mints.next(Some(1_000), 3_000), Some(3_000), "the record lost the allocated dot 1,001");
         assert_eq!(mints.next(Some(3_000), 4_000), Some(3_001));
-        assert_eq!(mints.next(Some(1_001), 4_001), Some(4_001), "a record that was not written since");
+        assert_eq!(mints.next(Some(1_001), 4_001), Some(4_001), "a record not written since the loss");
     }
 
     #[test]
-    fn whoever_lost_something_updates_states_as_somebody_else() {
+    fn the_actor_id_changes_after_a_data_loss() {
         let (mints, me) = (Mints::default(), Incarnation(7));
         assert_eq!((mints.next(None, 1_000), mints.actor(me)), (Some(1_000), me));
         mints.lost();
@@ -110,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dot_out_of_the_future_is_no_dot_of_ours() {
+    fn a_counter_at_or_above_the_clock_is_rejected() {
         assert_eq!(Mints::default().next(Some(u64::MAX), 10), None);
         assert_eq!(Mints::default().next(Some(10), 10), None);
     }

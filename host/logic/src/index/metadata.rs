@@ -1,8 +1,7 @@
-//! What a node remembers of its records without their values, so that a write need not read what it replaces and a
-//! digest read need not touch the disk.
+//! Caches the metadata of records, so that writes and digest reads need not read the stored record.
 //!
-//! The memory is a cache in front of [`crate::port::Table::Records`]: of a bounded size, and never wrong. After
-//! each change of a record, the writer puts or forgets its outline.
+//! The cache has a bounded size and is never stale. After each change of [`crate::port::Table::Records`], the writer
+//! thread updates or removes the entry of the changed record.
 
 mod table;
 
@@ -16,27 +15,27 @@ use crate::model::version::Version;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One version without its value.
+/// The metadata of one version: everything except its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row {
-    /// See [`Version::dot`].
     pub dot: Dot,
-    /// See [`Version::written`].
+    /// The timestamp of the write.
     pub written: Hlc,
-    /// See [`Version::epoch`].
+    /// The epoch in which the version was written.
     pub epoch: Epoch,
     /// Hash of the value.
     pub digest: u64,
-    /// Bytes of the value.
+    /// Size of the value in bytes.
     pub size: u32,
     /// True for a delete.
     pub tombstone: bool,
-    /// Hash of the record's past; zero where that is empty. What owners compare must differ where pasts differ.
+    /// Hash of the record's superseded dots, or zero if there are none. It makes the digests of two owners differ when
+    /// only their superseded dots differ.
     pub past: u64,
 }
 
 impl Row {
-    /// The row of a version in a record without a past.
+    /// The metadata of a version in a record that has no superseded dots.
     #[must_use]
     pub fn of(version: &Version) -> Self {
         Self {
@@ -51,19 +50,18 @@ impl Row {
     }
 }
 
-/// A record without its values.
+/// The metadata of a record: everything except its values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Outline {
-    /// Ordered by dot.
+    /// One row for each version, ordered by dot.
     pub rows: Vec<Row>,
-    /// [`Record::past`].
+    /// The dots that the record's versions replaced.
     pub past: Context,
-    /// [`Record::digest`].
+    /// The hash of the whole record, as [`Record::digest`] returns it.
     pub digest: u64,
 }
 
 impl Outline {
-    /// The outline of a record.
     #[must_use]
     pub fn of(record: &Record) -> Self {
         let past = record.past();

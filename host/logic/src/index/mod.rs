@@ -1,4 +1,4 @@
-//! What an owner keeps beside its records: cached metadata, dots, digests, the tombstone index and receipts.
+//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones and receipts.
 
 pub mod metadata;
 pub mod dots;

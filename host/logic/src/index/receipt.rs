@@ -1,18 +1,18 @@
-//! Receipts: a replica stores which operations on data types it holds, together with the state that contains them.
+//! Deduplicates retried operations on data types. A replica commits a *receipt* together with the state that contains
+//! the operation.
 //!
 //! ```text
 //! 7 | u64 id                 varint node, incarnation, counter | u64 timestamp
 //! ```
 //!
-//! They are in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt names the version that first contained the
-//! operation. A record contains the operation exactly if its causal context contains that version, so a receipt needs
-//! no update when later operations replace the version. Conditional writes can use the same test to find their own
-//! write among the ancestors of a version.
+//! Receipts are stored in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt names the version that first contained
+//! the operation. A record contains the operation exactly if its causal context contains that version. So a receipt
+//! needs no update when later operations replace the version. Conditional writes can use the same test to find their
+//! own write among the ancestors of a version.
 //!
-//! A receipt is kept for [`KEPT_MS`] at least. Each commit that adds receipts also removes expired ones: it looks at
-//! the keys that follow one of its own. Ids are hashes, so these lookups reach all receipts in turn, without a timer.
-//! A receipt that seems much too old, or to come from the future, was stored before clocks were set: its time begins
-//! again.
+//! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans the keys after its first
+//! receipt, and removes expired receipts. Ids are hashes, so these scans reach all receipts without a timer. A receipt
+//! that seems far too old, or is from the future, was stored before the clock was set. Its lifetime restarts.
 
 use crate::model::context::{get_varint, put_varint};
 use crate::model::id::{Dot, Incarnation, Key, NodeId};
@@ -23,15 +23,15 @@ use bytes::{Buf, BufMut, Bytes};
 use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// How long a receipt is kept at least, milliseconds.
+/// The minimum lifetime of a receipt, in milliseconds.
 pub const KEPT_MS: u64 = 600_000;
 
-/// At a steady rate no receipt becomes so old, milliseconds.
+/// An age, in milliseconds, that no receipt reaches at a steady write rate. An older receipt indicates a clock jump.
 const STRANGE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
 
-/// Receipts that a commit looks at for each one that it adds, to remove expired ones.
+/// The number of receipts that a commit checks for expiry, for each receipt that it adds.
 const LOOKS: usize = 4;
 
 /// Identifies an operation on every node: a hash of the request id, the key and the operation.
@@ -55,14 +55,13 @@ impl ReceiptId {
     }
 }
 
-/// The record of an operation that a replica holds.
+/// Proof that a replica has stored an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
-    /// Which operation.
     pub id: ReceiptId,
-    /// A version that contains it.
+    /// The dot of a version that contains the operation.
     pub dot: Dot,
-    /// The timestamp of that version.
+    /// The timestamp of the version that contains the operation.
     pub written: Hlc,
 }
 
@@ -75,7 +74,7 @@ impl Receipt {
         Change::Put { table: Table::Digests, key: id.engine_key(), value: value.into() }
     }
 
-    /// Reads the stored form back. `None` when the bytes are not one.
+    /// Decodes a stored receipt. Returns `None` if the bytes are not a receipt.
     #[must_use]
     pub fn decode(mut key: &[u8], value: &[u8]) -> Option<Self> {
         if key.len() != 9 || key.get_u8() != RECEIPTS {
@@ -104,7 +103,7 @@ pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
     let (mut looks, mut changes) = (LOOKS * (receipts.len() + 1), Vec::new());
-    // If the store can't read, the next commit removes them.
+    // A read error is harmless: a later commit removes the expired receipts.
     let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
         match Receipt::decode(key, value) {
             Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
@@ -144,16 +143,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_receipt_reads_back(id: u64, node: u64, incarnation: u64, counter: u64, written: u64) {
+        fn a_receipt_round_trips(id: u64, node: u64, incarnation: u64, counter: u64, written: u64) {
             let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
             let receipt = Receipt { id: ReceiptId(id), dot, written: Hlc(written) };
-            let Change::Put { key, value, .. } = receipt.change() else { panic!("it is stored") };
+            let Change::Put { key, value, .. } = receipt.change() else { panic!("expected a put") };
             prop_assert_eq!(Receipt::decode(&key, &value), Some(receipt));
             prop_assert_eq!(Receipt::decode(&key, &value[1..]).filter(|other| *other == receipt), None);
         }
 
         #[test]
-        fn other_bytes_are_no_receipt_and_no_panic(key: Vec<u8>, value: Vec<u8>) {
+        fn decoding_garbage_does_not_panic(key: Vec<u8>, value: Vec<u8>) {
             let _ = Receipt::decode(&key, &value);
         }
     }
@@ -163,7 +162,7 @@ mod tests {
     fn the_stored_form_never_changes() {
         let dot = Dot { node: NodeId(300), incarnation: Incarnation(2), counter: 5 };
         let receipt = Receipt { id: ReceiptId(0x0102_0304_0506_0708), dot, written: Hlc(0x0192_5D3A_7F00_0001) };
-        let Change::Put { table, key, value } = receipt.change() else { panic!("it is stored") };
+        let Change::Put { table, key, value } = receipt.change() else { panic!("expected a put") };
         assert_eq!(table, Table::Digests);
         assert_eq!(key[..], [7, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(value[..], [0xAC, 2, 2, 5, 0x01, 0x92, 0x5D, 0x3A, 0x7F, 0, 0, 1]);
@@ -179,9 +178,9 @@ mod tests {
         assert_eq!(ids.len(), 4);
     }
 
-    /// At a steady rate the number of receipts stays near what the rate and the time they are kept ask for.
+    /// At a steady write rate, the number of stored receipts stays close to the rate times the lifetime.
     #[test]
-    fn expired_receipts_go_with_later_commits() {
+    fn later_commits_remove_expired_receipts() {
         let (disk, per_minute, mut most) = (Disk::default(), 50, 0);
         for i in 0..60 * per_minute {
             let new = receipt(xxh3_64_with_seed(b"", i), 60_000 * i / per_minute);
@@ -194,13 +193,13 @@ mod tests {
     }
 
     #[test]
-    fn receipts_outlive_clocks_that_are_set() {
+    fn receipts_survive_clock_jumps() {
         let disk = Disk::default();
         let (first, year_ms) = (receipt(10, 100_000_000), 31_536_000_000);
         disk.apply_all(changes(&disk, &[first]));
         for ms in [100_000_000 + year_ms, 100_000_100] {
             disk.apply_all(changes(&disk, &[receipt(9, ms)]));
-            let known = find(&disk, first.id).unwrap().expect("it is still there");
+            let known = find(&disk, first.id).unwrap().expect("the receipt is kept");
             assert_eq!((known.dot, known.written), (first.dot, Hlc::from_ms(ms)));
         }
     }

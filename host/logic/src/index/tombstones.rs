@@ -1,13 +1,15 @@
-//! How an owner finds its tombstones again, and remembers up to where it has removed them: see
+//! Encodes the tombstone index, which lets a purge find tombstones without scanning all records.
+//!
+//! Each partition also has a purge mark: the GC watermark up to which this owner has purged it. See
 //! `docs/design/tombstones.md`.
 //!
 //! ```text
-//! 4 | u16 partition                              mark: u64 epoch | u64 clock | u64 hash of key and these
-//! 5 | u16 partition | u64 epoch | engine key     note: there is, or was, a tombstone of that epoch; no value
+//! 4 | u16 partition                              purge mark: u64 epoch | u64 clock | u64 hash of key, epoch and clock
+//! 5 | u16 partition | u64 epoch | engine key     index entry: the key has or had a tombstone of that epoch; no value
 //! ```
 //!
-//! Both lie in [`Table::Digests`], beside the sums. A note comes with the tombstone, in the same batch. It may outlive
-//! it: whoever goes by it looks at the record.
+//! Both are stored in [`Table::Digests`]. An index entry is committed in the same batch as its tombstone. The entry may
+//! outlive the tombstone, so a reader of the index must check the record.
 
 use crate::cluster::Mark;
 use crate::index::metadata::Row;
@@ -21,10 +23,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MARKS: u8 = 4;
 const NOTES: u8 = 5;
 
-/// Where marks begin, and where they end.
+/// The key range of all purge marks: start inclusive, end exclusive.
 pub const MARKS_SPAN: (&[u8], &[u8]) = (&[MARKS], &[NOTES]);
 
-/// The tombstone that a record amounts to, if it does: where the last write wins, nothing else of it counts.
+/// Returns the latest version of a record if it is a tombstone. Under last-write-wins, the other versions are
+/// irrelevant.
 #[must_use]
 pub fn tombstone(rows: &[Row]) -> Option<&Row> {
     rows.iter().max_by_key(|row| (row.written, row.tombstone)).filter(|latest| latest.tombstone)
@@ -37,7 +40,7 @@ fn key(kind: u8, partition: PartitionId) -> Vec<u8> {
     key
 }
 
-/// The key of a note. `engine_key` is the record's.
+/// The key of the index entry for a tombstone. `engine_key` is the key of the deleted record.
 #[must_use]
 pub fn note_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Bytes {
     let mut key = key(NOTES, partition);
@@ -46,7 +49,7 @@ pub fn note_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Byte
     key.into()
 }
 
-/// Reads [`note_key`] back: the epoch and the record's engine key.
+/// Decodes the key of an index entry into the tombstone's epoch and the record's engine key.
 #[must_use]
 pub fn read_note_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
     if key.try_get_u8().ok()? != NOTES {
@@ -57,19 +60,19 @@ pub fn read_note_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
     Some((epoch, key))
 }
 
-/// Where the notes of a partition begin, and where those of later epochs than `upto` do.
+/// The key range of a partition's index entries, for all epochs up to and including `upto`.
 #[must_use]
 pub fn notes_span(partition: PartitionId, upto: Epoch) -> (Bytes, Bytes) {
     (note_key(partition, Epoch(0), &[]), note_key(partition, Epoch(upto.0.saturating_add(1)), &[]))
 }
 
-/// What a tombstone's batch carries as well.
+/// The change that adds a tombstone to the index. It belongs in the batch that writes the tombstone.
 #[must_use]
 pub fn note(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Change {
     Change::Put { table: Table::Digests, key: note_key(partition, epoch, engine_key), value: Bytes::new() }
 }
 
-/// Says that the tombstones of a partition are gone up to there.
+/// The change that stores a purge mark: the partition's tombstones are purged up to this watermark.
 #[must_use]
 pub fn mark(partition: PartitionId, mark: Mark) -> Change {
     let key = key(MARKS, partition);
@@ -80,7 +83,7 @@ pub fn mark(partition: PartitionId, mark: Mark) -> Change {
     Change::Put { table: Table::Digests, key: key.into(), value: value.into() }
 }
 
-/// Reads a mark back; `None` when it is none, or damaged.
+/// Decodes a purge mark. Returns `None` if the bytes are damaged or are not a purge mark.
 #[must_use]
 pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Mark)> {
     let hash = xxh3_64_with_seed(value.get(..16)?, xxh3_64_with_seed(key, 0));
@@ -90,7 +93,7 @@ pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Mark)> {
     known.then(|| (PartitionId(at.get_u16()), mark))
 }
 
-/// Nothing is said of a partition's tombstones any more.
+/// The change that deletes a partition's purge mark, so that the partition counts as never purged.
 #[must_use]
 pub fn unmark(partition: PartitionId) -> Change {
     Change::Delete { table: Table::Digests, key: key(MARKS, partition).into() }
@@ -103,7 +106,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_note_reads_back_and_lies_in_its_span(p: u16, epoch in 0..u64::MAX - 1, key: Vec<u8>) {
+        fn an_index_key_round_trips_and_is_within_its_range(p: u16, epoch in 0..u64::MAX - 1, key: Vec<u8>) {
             let note = note_key(PartitionId(p), Epoch(epoch), &key);
             prop_assert_eq!(read_note_key(&note), Some((Epoch(epoch), &key[..])));
             let (start, end) = notes_span(PartitionId(p), Epoch(epoch));
@@ -113,7 +116,7 @@ mod tests {
         }
 
         #[test]
-        fn a_mark_reads_back_and_a_damaged_one_is_none(p: u16, epoch: u64, clock: u64, at in 0usize..24, bit in 0u8..8)
+        fn a_mark_round_trips_and_damage_is_detected(p: u16, epoch: u64, clock: u64, at in 0usize..24, bit in 0u8..8)
         {
             let said = Mark { epoch: Epoch(epoch), clock: Hlc(clock) };
             let Change::Put { key, value, .. } = mark(PartitionId(p), said) else { panic!("a mark is put") };
@@ -124,7 +127,7 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_neither_and_no_panic(key: Vec<u8>, value: Vec<u8>) {
+        fn decoding_garbage_does_not_panic(key: Vec<u8>, value: Vec<u8>) {
             let _ = (read_note_key(&key), read_mark(&key, &value));
         }
     }

@@ -1,13 +1,13 @@
-//! How sums lie in [`Table::Digests`].
+//! The stored format of digests in [`Table::Digests`].
 //!
 //! ```text
-//! 0                          the mark: the sums here are those of the records
+//! 0                          format marker: if present, the stored digests match the records
 //! 1 | partition u16 | keyspace u32  a page: varint last commit | varint epochs + 1, then per part (base first)
-//!                            varint epoch | bitmap of buckets that are not zero | their sums
+//!                            varint epoch | bitmap of nonzero buckets | their digests
 //! 2 | commit u64             deltas: u16 partition | varint keyspace | u16 bucket | varint epoch | u128
 //! ```
 //!
-//! Values end in an xxh3-64 of what is before it. Keys are big-endian, values little-endian.
+//! Pages and deltas end in an xxh3-64 checksum of the preceding bytes. Keys are big-endian, values little-endian.
 
 use super::Delta;
 use super::page::{Page, PageId};
@@ -18,15 +18,15 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The key of the mark.
+/// The key of the format marker. Without the marker, the stored digests are invalid.
 pub(super) const MARK: &[u8] = &[0];
-/// The value of the mark: the format.
+/// The value of the format marker: the format version.
 pub(super) const FORMAT: &[u8] = &[2];
-/// Where pages begin.
+/// The key prefix of pages.
 pub(super) const PAGES: &[u8] = &[1];
-/// Where deltas begin.
+/// The key prefix of the delta log.
 pub(super) const LOG: &[u8] = &[2];
-/// Where deltas end.
+/// The exclusive end of the delta log's key range.
 pub(super) const LOG_END: &[u8] = &[3];
 
 const BITMAP_BYTES: usize = BUCKETS as usize / 8;
@@ -68,7 +68,7 @@ pub(super) fn encode_deltas(deltas: &[Delta]) -> Vec<u8> {
     sealed(out)
 }
 
-/// `None` when the bytes are damaged.
+/// Returns `None` if the bytes are damaged.
 pub(super) fn decode_deltas(bytes: &[u8]) -> Option<Vec<Delta>> {
     let mut at = opened(bytes)?;
     let mut deltas = Vec::new();
@@ -98,7 +98,7 @@ pub(super) fn encode_page(page: &Page, last_commit: u64) -> Vec<u8> {
     sealed(out)
 }
 
-/// The page and the last commit in it; `None` when the bytes are damaged.
+/// Returns the page and the number of its last commit, or `None` if the bytes are damaged.
 pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
     let mut at = opened(bytes)?;
     let last_commit = get_varint(&mut at)?;

@@ -1,30 +1,30 @@
-//! The sums of one keyspace in one partition.
+//! A page holds the digests of one keyspace in one partition. It is the unit of checkpointing.
 
 use super::part::Part;
 use super::{Age, Delta, Sums};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
-/// Deltas for which one full page is written, the oldest: a page is at most 48 KiB, so about 24 bytes per delta. One
-/// with fewer sums is written for fewer deltas.
+/// The number of deltas after which a commit writes one full page. A page has at most 48 KiB, so checkpoints cost about
+/// 24 bytes per delta. A smaller page is written after fewer deltas.
 pub const FLUSH_EVERY: usize = 2_048;
 
-/// Sums of a full page: those of the base and of two epochs.
+/// The number of digests in a full page: the base and two epochs.
 const PAGE_SUMS_MAX: usize = 3 * BUCKETS as usize;
 
-/// What a page costs beside its sums, in sums.
+/// The fixed cost of writing a page, expressed as a number of digests.
 const PAGE_COST: usize = 32;
 
-/// The sums of one keyspace in one partition.
 pub(super) type PageId = (PartitionId, KeyspaceId);
 
-/// Sums of one [`PageId`] by epoch: the two latest epochs on their own, all before them as one.
+/// The digests of one keyspace in one partition. The latest two epochs are separate, and earlier epochs are folded into
+/// `base`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Page {
     base: Part,
-    /// At most two, the latest last: never with a gap of more than one between them.
+    /// At most two consecutive epochs, in ascending order.
     epochs: Vec<(Epoch, Part)>,
-    /// The first commit that the stored form lacks.
+    /// The first commit that is missing from the stored page. `None` if the stored page is current.
     pub(super) dirty: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ impl Page {
         own.map_or(&mut self.base, |(_, sums)| sums).add(delta.bucket, delta.sum);
     }
 
-    /// Epochs before the two latest become one.
+    /// Adds all epochs before the latest two to the base.
     fn fold(&mut self) {
         let kept = self.newest().0.saturating_sub(1);
         while let Some((epoch, _)) = self.epochs.first().filter(|(epoch, _)| epoch.0 < kept) {
@@ -56,12 +56,13 @@ impl Page {
         }
     }
 
-    /// The epoch as which [`Self::add`] counts `epoch`: all that are folded are one.
+    /// The epoch under which [`Self::add`] files `epoch`. Epochs that are folded into the base map to epoch 0.
     pub(super) fn part_of(&self, epoch: Epoch) -> Epoch {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds the sums of `age`, seen from `current`, to `into`. False when they are folded together with others.
+    /// Adds the digests of `age`, relative to `current`, to `into`. Returns false if the page has a later epoch than
+    /// `current`, because the requested epochs may be folded together with others.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut Sums) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -77,30 +78,30 @@ impl Page {
         true
     }
 
-    /// The base (as of epoch 0) and the epochs, for the stored form.
+    /// The base, as epoch 0, followed by the separate epochs. Pages are stored in this order.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, sums)| (*epoch, sums))).collect()
     }
 
-    /// Whether any sum is not zero.
+    /// Whether any digest is nonzero.
     pub(super) fn holds_some(&self) -> bool {
         self.parts().iter().any(|(_, sums)| sums.iter().next().is_some())
     }
 
-    /// The first bucket from `bucket` on that has a sum.
+    /// The first bucket at or after `bucket` with a nonzero digest.
     pub(super) fn filled(&self, bucket: u16) -> Option<u16> {
         let first = |sums: &Part| sums.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
         self.parts().into_iter().filter_map(|(_, sums)| first(sums)).min()
     }
 
-    /// What it costs to write it, in deltas.
+    /// The cost of writing this page, expressed as a number of deltas.
     pub(super) fn cost(&self) -> usize {
         let sums = self.base.weight() + self.epochs.iter().map(|(_, sums)| sums.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + sums)).div_ceil(PAGE_SUMS_MAX).min(FLUSH_EVERY)
     }
 
-    /// The reverse of [`Self::parts`]; `None` when the parts can't be those of a page.
+    /// The inverse of [`Self::parts`]. Returns `None` if the number of parts is invalid.
     pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;

@@ -1,19 +1,19 @@
-//! Sums by bucket, in as much memory as there are some: a keyspace of a hundred records must not cost what one of a
-//! million does, in each of its partitions.
+//! Stores the digests of one epoch in a sparse or a dense array. So a small keyspace needs little memory in each
+//! partition.
 
 use super::nothing;
 use crate::model::id::BUCKETS;
 use alloc::vec::Vec;
 
-/// More sums than that lie in an array of all buckets.
+/// With more nonzero digests than this, a [`Part`] switches to the dense form.
 const FEW_MAX: usize = 128;
 
-/// Sums of some buckets; all others are zero.
+/// One digest for each bucket, all zero by default.
 #[derive(Clone, Debug)]
 pub(super) enum Part {
-    /// In order of the buckets, none of them zero.
+    /// The nonzero digests, ordered by bucket.
     Few(Vec<(u16, u128)>),
-    /// One for each bucket.
+    /// All digests, indexed by bucket.
     Many(Vec<u128>),
 }
 
@@ -23,7 +23,7 @@ impl Default for Part {
     }
 }
 
-/// However they lie.
+/// Compares the digests, regardless of the sparse or dense form.
 impl PartialEq for Part {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
@@ -33,7 +33,7 @@ impl PartialEq for Part {
 impl Eq for Part {}
 
 impl Part {
-    /// Adds to a bucket's sum, wrapping.
+    /// Adds to a bucket's digest, with wrapping.
     pub(super) fn add(&mut self, bucket: u16, sum: u128) {
         let bucket = bucket % BUCKETS as u16;
         match self {
@@ -60,7 +60,6 @@ impl Part {
         }
     }
 
-    /// A bucket's sum.
     pub(super) fn get(&self, bucket: u16) -> u128 {
         match self {
             Self::Few(few) => few.binary_search_by_key(&bucket, |(bucket, _)| *bucket).map_or(0, |at| few[at].1),
@@ -68,7 +67,7 @@ impl Part {
         }
     }
 
-    /// Buckets whose sums are not zero, in order.
+    /// The buckets with a nonzero digest, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u16, u128)> + '_ {
         let (few, many) = match self {
             Self::Few(few) => (&few[..], &[][..]),
@@ -78,7 +77,7 @@ impl Part {
         few.iter().copied().chain(many)
     }
 
-    /// About how many sums it keeps, as far as memory and the stored form go.
+    /// The number of digests in memory, as an estimate of the stored size.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Few(few) => few.len(),
@@ -94,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_adds_up_as_an_array_does(deltas in prop::collection::vec((0u16..300, 0u128..3), 0..900)) {
+        fn a_part_behaves_like_a_plain_array(deltas in prop::collection::vec((0u16..300, 0u128..3), 0..900)) {
             let (mut part, mut plain) = (Part::default(), nothing());
             for (bucket, sum) in deltas {
                 let sum = sum.wrapping_sub(1);

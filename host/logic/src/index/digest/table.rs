@@ -1,4 +1,4 @@
-//! The sums of one node: in memory, and how they reach the disk and come back.
+//! Keeps a node's digests in memory, persists them as pages and a delta log, and recovers them at startup.
 
 use super::page::{FLUSH_EVERY, Page, PageId};
 use super::{Buckets, Contributions, Delta, Range, Sums, codec, difference, nothing};
@@ -11,21 +11,21 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// What a log entry costs beside its deltas, in deltas: so that many small commits are bounded like few large ones.
+/// The fixed cost of a log entry, expressed as a number of deltas. It bounds the log when there are many small commits.
 const ENTRY_COST: usize = 3;
 
-/// Log entries that are dropped together.
+/// The minimum number of obsolete log entries that are deleted together.
 const TRIM_EVERY: u64 = 1_024;
 
-/// Records after which whoever watches a recomputation hears of it.
+/// A recomputation reports its progress each time it has read this many records.
 const WATCH_EVERY: u64 = 1_024;
 
-/// Pages of one batch while all of them are written anew, so that the batch stays small.
+/// The maximum number of pages in one batch of a rebuild.
 const REBUILD_PAGES_MAX: usize = 64;
-/// And keys that are removed at once before that.
+/// The maximum number of old keys that a rebuild deletes in one batch.
 const REBUILD_KEYS_MAX: usize = 4_096;
 
-/// What waits for the engine's commit.
+/// Changes that take effect when the engine has committed their batch.
 #[derive(Debug)]
 struct Staged {
     deltas: Vec<Delta>,
@@ -34,41 +34,43 @@ struct Staged {
     trimmed: u64,
 }
 
-/// All sums of one node, and what of them lies on the disk.
+/// All digests of one node, and the state of their stored pages and delta log.
 #[derive(Debug, Default)]
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
     pages: BTreeMap<PageId, Page>,
-    /// Pages whose stored form lacks commits, by the first of them.
+    /// Pages with changes that are only in the delta log, ordered by the first such commit.
     dirty: BTreeSet<(u64, PageId)>,
-    /// The mark is on the disk.
+    /// Whether the format marker is stored.
     marked: bool,
-    /// Number of the next commit, from 1.
+    /// The number of the next commit. The first commit has number 1.
     next: u64,
-    /// Deltas since a page was written last.
+    /// The budget for writing pages, in deltas. Each commit adds to it, and each written page subtracts its cost.
     credit: usize,
-    /// Log entries before this one were dropped.
+    /// Log entries with a lower commit number have been deleted.
     trimmed: u64,
     staged: Option<Staged>,
 }
 
 impl DigestTable {
-    /// The sums that lie in `store`. Where there are none, or damaged ones, they are recomputed from the records and
-    /// written. `keyspaces` says how many copies each keyspace has, as in [`Self::learn`].
+    /// Loads the digests from `store`. If they are missing or damaged, recomputes them from the records and stores
+    /// them. `keyspaces` gives the replication factor of each keyspace.
     ///
     /// # Errors
-    /// When the store can't read or write. A rebuild that was cut short begins anew at the next opening.
+    /// When the store can't read or write. An interrupted rebuild starts over at the next call.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
         let table = Self::open_watched(store, keyspaces, &mut |_| true)?;
-        // Nobody stops it.
+        // The callback never cancels, so the table is always present.
         Ok(table.unwrap_or_default())
     }
 
-    /// The same, which may take minutes where sums are recomputed: `watch` hears now and then how many records were
-    /// read, and ends it by `false`. `None`: it did.
+    /// Like [`Self::open`], but reports the progress of a recomputation, which may take minutes.
+    ///
+    /// `progress` periodically receives the number of records read. If it returns `false`, the recomputation stops and
+    /// the result is `None`.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// When the store can't read or write.
     pub fn open_watched(
         store: &dyn Store,
         keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>,
@@ -81,7 +83,8 @@ impl DigestTable {
         }
         let Some(mut table) = recompute_watched(store, copies, watch)? else { return Ok(None) };
         (table.next, table.trimmed) = (1, 1);
-        // Where there are no records, what was not believed must go all the same: later commits would stand beside it.
+        // Invalid digests must be deleted even if there are no records. Otherwise later commits would be mixed with
+        // them.
         let mut is_left = false;
         store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |_, _| {
             is_left = true;
@@ -93,7 +96,7 @@ impl DigestTable {
         Ok(Some(table))
     }
 
-    /// The stored sums; `None` when they are not there or damaged.
+    /// Loads the pages and replays the delta log. Returns `None` if the digests are missing or damaged.
     fn load(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         if store.get(Table::Digests, codec::MARK)?.is_none_or(|mark| mark != codec::FORMAT) {
             return Ok(None);
@@ -132,10 +135,11 @@ impl DigestTable {
         Ok(intact.then_some(table))
     }
 
-    /// Writes all pages, and last the mark: until then the next opening begins anew.
+    /// Replaces the stored digests with the pages in memory. The format marker is written last, so an interrupted
+    /// rebuild starts over.
     fn rewrite(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
-            // In order, so the mark goes with the first ones.
+            // The marker has the lowest key, so the first batch deletes it.
             let mut old = Vec::new();
             store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |key, _| {
                 old.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
@@ -158,21 +162,22 @@ impl DigestTable {
         Ok(())
     }
 
-    /// Takes in which keyspaces there are, and how many owners they have, the most in any table in force. The sums of
-    /// others stay, and count for nothing.
+    /// Sets the known keyspaces and their replication factors, the highest in any active ring. Digests of other
+    /// keyspaces are kept, but not compared.
     pub fn learn(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.copies = keyspaces.into_iter().collect();
     }
 
-    /// See [`super::Digests::copies`].
+    /// The replication factor of a keyspace, or `None` if the keyspace is unknown.
     #[must_use]
     pub fn copies(&self, keyspace: KeyspaceId) -> Option<u8> {
         self.copies.get(&keyspace).copied()
     }
 
-    /// See [`super::Digests::stage`].
+    /// Returns the changes that persist `deltas`: a log entry, any pages that are due, and the deletion of obsolete log
+    /// entries.
     pub fn stage(&mut self, deltas: Vec<Delta>) -> Batch {
-        debug_assert!(self.staged.is_none(), "each stage is settled before the next one");
+        debug_assert!(self.staged.is_none(), "the previous stage was not finished");
         let mut batch = Vec::new();
         if deltas.is_empty() {
             return batch;
@@ -185,7 +190,7 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // As of the commit before this one: whether this one succeeds is not known yet.
+            // The page contains only earlier commits, because this commit may still fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
             credit = left;
@@ -197,13 +202,13 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // Nothing to flush is nothing to save up for.
+        // Cap the credit, so that it does not accumulate while no page is dirty.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
     }
 
-    /// See [`super::Digests::settle`].
+    /// Applies the staged deltas if their batch was committed, and discards them otherwise.
     pub fn settle(&mut self, committed: bool) {
         let Some(staged) = self.staged.take().filter(|_| committed) else { return };
         for id in staged.flushed {
@@ -231,7 +236,7 @@ impl DigestTable {
         }
     }
 
-    /// See [`super::Digests::sums`].
+    /// The digests of a range. Returns `None` if the epochs can't be separated, because a later epoch has records.
     #[must_use]
     pub fn sums(&self, range: Range) -> Option<Sums> {
         let mut sums = nothing();
@@ -244,7 +249,7 @@ impl DigestTable {
         Some(sums)
     }
 
-    /// See [`super::Digests::correct`].
+    /// Returns the deltas that make a bucket's digests equal to `records`, the recomputed digests.
     #[must_use]
     pub fn correct(
         &self,
@@ -268,7 +273,7 @@ impl DigestTable {
         changed.map(|((keyspace, epoch), sum)| Delta { partition, keyspace, bucket, epoch, sum }).collect()
     }
 
-    /// See [`super::Digests::held`].
+    /// The partitions that have records, each paired with the replication factors of its keyspaces.
     #[must_use]
     pub fn held(&self) -> Vec<(PartitionId, u8)> {
         let held = self.pages.iter().filter(|(_, page)| page.holds_some()).map(|(id, _)| *id);
@@ -276,13 +281,13 @@ impl DigestTable {
         held.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// See [`super::Digests::filled`].
+    /// The first bucket at or after `bucket` in which the keyspace has records.
     #[must_use]
     pub fn filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16> {
         self.pages.get(&(partition, keyspace))?.filled(bucket)
     }
 
-    /// See [`super::Digests::dropped`].
+    /// The first partition with digests of a dropped keyspace: an unknown keyspace whose id is below `next`.
     #[must_use]
     pub fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
         let is_dropped = |keyspace: KeyspaceId| keyspace < next && self.copies(keyspace).is_none();
@@ -290,7 +295,7 @@ impl DigestTable {
         left.map(|((partition, _), _)| *partition)
     }
 
-    /// See [`super::Digests::differing`].
+    /// The buckets within `buckets` whose digests differ from `records`, the recomputed digests.
     #[must_use]
     pub fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16> {
         let mut found: Contributions = BTreeMap::new();
@@ -302,7 +307,7 @@ impl DigestTable {
         for (keyspace, page) in self.of(partition) {
             for (epoch, sums) in page.parts() {
                 let part = page.part_of(epoch);
-                // Most buckets of a small partition are empty: those cost no look-up.
+                // Most buckets of a small partition are empty, and `iter` skips them.
                 for (bucket, kept) in sums.iter().filter(|(bucket, _)| buckets.contains(bucket)) {
                     let left = found.entry((keyspace, bucket, part)).or_default();
                     *left = left.wrapping_sub(kept);
@@ -313,7 +318,7 @@ impl DigestTable {
         differ.into_iter().collect()
     }
 
-    /// Partitions that have sums, each with its keyspaces.
+    /// Each pair of a partition and a keyspace that has a page.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, KeyspaceId)> + '_ {
         self.pages.keys().copied()
     }
@@ -324,14 +329,14 @@ impl DigestTable {
         self.pages.range(all).map(|((_, keyspace), page)| (*keyspace, page))
     }
 
-    /// Log entries that an opening would read now.
+    /// The number of log entries that recovery would read.
     #[must_use]
     pub fn log_entries(&self) -> u64 {
         self.next.saturating_sub(self.trimmed)
     }
 }
 
-/// The sums as the records say, whatever is kept of them. Reads every record; damaged ones count for nothing.
+/// Computes the digests by reading every record, ignoring the stored digests. Damaged records are skipped.
 ///
 /// # Errors
 /// When the store can't read.

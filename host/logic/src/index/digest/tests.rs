@@ -12,7 +12,7 @@ use crate::testing::{COPIES, Disk, FIRST, PARTITION_BITS, Rules, formed, job, ke
 use bytes::Bytes;
 use proptest::prelude::*;
 
-/// Every sum that a peer could ask for.
+/// The digests of every range that a peer could request.
 fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<Sums>)> {
     let ranges = (0..1 << PARTITION_BITS).flat_map(|partition| {
         (2..=3).flat_map(move |copies_min| {
@@ -68,9 +68,9 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// With no record behind them: sums that were made anew would be zero.
+/// The store has no records, so recomputed digests would be zero.
 #[test]
-fn what_was_kept_is_read_back_and_not_made_anew() {
+fn stored_digests_are_loaded_instead_of_recomputed() {
     for epochs in 1..=4 {
         let disk = Disk::default();
         let mut table = DigestTable::open(&disk, [(FIRST, 3)]).unwrap();
@@ -95,12 +95,12 @@ fn what_was_kept_is_read_back_and_not_made_anew() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever is written, refused, lost or opened again.
+    /// Runs random sequences of writes, full disks, restarts and power cuts.
     #[test]
-    fn the_sums_are_those_of_the_records(acts in prop::collection::vec(act(), 1..40)) {
+    fn the_digests_always_match_the_records(acts in prop::collection::vec(act(), 1..40)) {
         let disk = Disk::default();
         for (i, act) in acts.into_iter().enumerate() {
-            // Time passes: what was the open epoch becomes the previous one, and then one of the closed ones.
+            // The epoch advances, so that open epochs become previous and then closed.
             let epoch = 3 + i as u64 / 6;
             let group = |jobs: Vec<(u64, u64, u64, u64)>| -> Vec<WriteJob> {
                 jobs.into_iter().map(|(key, node, at, age)| write(key, node, at + i as u64 * 9, epoch - age)).collect()
@@ -111,7 +111,7 @@ proptest! {
                     let _ = absorb(disk.ports(&rules), &group(jobs));
                 }
                 Act::FullDisk { jobs } => {
-                    disk.fail(Some(StoreError::Full("no room".into())));
+                    disk.fail(Some(StoreError::Full("no space".into())));
                     let _ = absorb(disk.ports(&Rules::Work), &group(jobs));
                     disk.fail(None);
                 }
@@ -137,19 +137,19 @@ proptest! {
         for group in reversed.chunks(cut) {
             let _ = absorb(many.ports(&Rules::Work), group);
         }
-        // What a key's versions settle to does not depend on the order, so neither do the sums.
+        // Conflict resolution does not depend on the order of writes, so the digests don't either.
         prop_assert!(one.digests(|digests| all(digests, 4)) == many.digests(|digests| all(digests, 4)));
     }
 
     #[test]
-    fn damaged_bytes_are_no_page_and_no_deltas(bytes: Vec<u8>) {
+    fn garbage_decodes_to_no_page_and_no_deltas(bytes: Vec<u8>) {
         prop_assert!(codec::decode_page(&bytes).is_none());
         prop_assert!(codec::decode_deltas(&bytes).is_none());
     }
 }
 
 #[test]
-fn an_outline_adds_what_its_record_adds() {
+fn cached_and_stored_metadata_give_the_same_contributions() {
     let mut record = Record::of(version(1, 1, Hlc(10), Some("a")));
     record.insert(version(2, 1, Hlc(11), None));
     let key = key("k").engine_key(PARTITION_BITS);
@@ -160,7 +160,7 @@ fn an_outline_adds_what_its_record_adds() {
     assert_ne!(sum(&remembered)[0], sum(&remembered)[1]);
 }
 
-/// What every owner adds for one version: a change makes owners of different releases differ for ever.
+/// If the hash changed, owners that run different releases would never have equal digests.
 #[test]
 fn a_contribution_never_changes() {
     let row = Row::of(&version(3, 7, Hlc(0x0192_5D3A_7F00_0001), Some("a value")));
@@ -196,7 +196,7 @@ fn a_write_moves_its_key_to_its_own_epoch() {
 }
 
 #[test]
-fn sums_of_an_epoch_to_come_are_not_guessed() {
+fn no_digests_are_returned_if_a_later_epoch_has_records() {
     let disk = Disk::default();
     let late = Version { epoch: Epoch(9), ..version(1, 1, Hlc(1), Some("v")) };
     let _ = absorb(disk.ports(&Rules::Work), &[job(&key("a"), late)]);
@@ -214,7 +214,7 @@ fn sums_of_an_epoch_to_come_are_not_guessed() {
 }
 
 #[test]
-fn keyspaces_of_few_copies_can_be_left_out() {
+fn a_range_can_exclude_keyspaces_with_fewer_replicas() {
     let disk = Disk::default();
     let first = Key { keyspace: FIRST, ..key("a") };
     let policy = formed(1, (1, 1, 1)).keyspaces[&FIRST].policy();
@@ -230,11 +230,11 @@ fn keyspaces_of_few_copies_can_be_left_out() {
     };
     let root = |copies_min| disk.digests(|digests| super::root(&digests.sums(range(copies_min)).unwrap()));
     assert_ne!(root(2), 0);
-    assert_eq!(root(3), 0, "the third owner holds none of it");
+    assert_eq!(root(3), 0, "the third owner does not store this keyspace");
 }
 
 #[test]
-fn a_record_of_an_unknown_keyspace_is_refused_and_not_written_without_its_sum() {
+fn a_write_to_an_unknown_keyspace_is_refused() {
     let disk = Disk::default();
     let mut stranger = job(&key("a"), version(1, 1, Hlc(1), Some("v")));
     stranger.key.keyspace = KeyspaceId(77);
@@ -244,7 +244,7 @@ fn a_record_of_an_unknown_keyspace_is_refused_and_not_written_without_its_sum() 
 }
 
 #[test]
-fn the_log_stays_short_and_opens_again_at_any_moment() {
+fn the_delta_log_stays_short_and_recovers_at_any_point() {
     let disk = Disk::default();
     for round in 0..60u64 {
         let jobs: Vec<_> = (0..500).map(|i| write(i * 7 % 900, 1, round * 500 + i + 1, 3 + round / 20)).collect();
@@ -254,7 +254,7 @@ fn the_log_stays_short_and_opens_again_at_any_moment() {
         }
     }
     agrees(&disk, 5);
-    // 30,000 deltas in 60 commits. Many small commits are bounded as well: 3 is what an entry costs beside its delta.
+    // The log is also bounded for many small commits. Each costs 4: one delta, plus 3 for the log entry.
     for i in 0..12_000u64 {
         let _ = absorb(disk.ports(&Rules::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }
@@ -266,7 +266,7 @@ fn the_log_stays_short_and_opens_again_at_any_moment() {
 }
 
 #[test]
-fn damaged_or_missing_sums_are_recomputed() {
+fn damaged_or_missing_digests_are_recomputed() {
     let jobs: Vec<_> = (0..200).map(|i| write(i, 1, 2 * i + 2, 3)).collect();
     for table_key in [codec::MARK.to_vec(), codec::log_key(1), codec::page_key((PartitionId(3), FIRST))] {
         let disk = Disk::default();
@@ -276,7 +276,7 @@ fn damaged_or_missing_sums_are_recomputed() {
         disk.apply(vec![change], Durability::Sync).unwrap();
         disk.restart();
         agrees(&disk, 3);
-        // And what was recomputed is what the next opening reads.
+        // The next start must load the recomputed digests.
         disk.restart();
         let (_, loaded) = (agrees(&disk, 3), DigestTable::open(&disk, COPIES).unwrap());
         assert!(all(&loaded, 3) == all(&disk.recomputed(), 3));
@@ -284,7 +284,7 @@ fn damaged_or_missing_sums_are_recomputed() {
 }
 
 #[test]
-fn a_recomputation_tells_how_far_it_is_and_can_be_stopped() {
+fn a_recomputation_reports_progress_and_can_be_cancelled() {
     let disk = Disk::default();
     let jobs: Vec<_> = (0..3_000).map(|i| write(i, 1, 2 * i + 2, 3)).collect();
     let _ = absorb(disk.ports(&Rules::Work), &jobs);
@@ -294,7 +294,7 @@ fn a_recomputation_tells_how_far_it_is_and_can_be_stopped() {
         true
     };
     assert!(DigestTable::open_watched(&disk, COPIES, &mut watch).unwrap().is_some());
-    assert_eq!(heard, [], "what is there need not be recomputed");
+    assert_eq!(heard, [], "stored digests are not recomputed");
     let gone = Change::Delete { table: Table::Digests, key: Bytes::from_static(codec::MARK) };
     disk.apply(vec![gone], Durability::Sync).unwrap();
     assert!(DigestTable::open_watched(&disk, COPIES, &mut |records| records < 2_048).unwrap().is_none());
@@ -303,6 +303,6 @@ fn a_recomputation_tells_how_far_it_is_and_can_be_stopped() {
         true
     };
     let table = DigestTable::open_watched(&disk, COPIES, &mut watch).unwrap().unwrap();
-    assert_eq!(heard, [1_024, 2_048], "one that was stopped begins anew");
+    assert_eq!(heard, [1_024, 2_048], "a cancelled recomputation starts over");
     assert!(all(&table, 3) == all(&disk.recomputed(), 3));
 }

@@ -1,7 +1,7 @@
-//! The cache of outlines: an in-memory index with one cache line for each key.
+//! The hash table of the metadata cache, with FIFO eviction. An entry takes one CPU cache line.
 //!
-//! Keys are not stored. A 128-bit SipHash of a key stands for it, under a secret of this process. So clients can't
-//! construct two keys that collide, and the chance of an accident is below 2^-95 for each look-up.
+//! The table stores a 128-bit SipHash of each key instead of the key. The hash is keyed with a secret of this process,
+//! so clients can't construct collisions. The chance of an accidental collision is below 2^-95 for each lookup.
 
 use super::{Outline, Row};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
@@ -12,29 +12,29 @@ use core::num::NonZeroU32;
 use hashbrown::HashTable;
 use siphasher::sip128::SipHasher13;
 
-/// Memory for the usual outline, bytes: its entry, its place in the hash table, and spare capacity.
+/// Bytes of memory for a typical cached record: its entry, its slot in the hash table, and spare capacity.
 pub const OUTLINE_BYTES: usize = size_of::<Entry>() + 16;
 
-/// Stands for an engine key.
+/// A keyed 128-bit hash that identifies an engine key in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint(u64, u64);
 
 impl Fingerprint {
-    /// All fingerprints in one table need the same secret.
+    /// Hashes an engine key. All fingerprints in one table must use the same secret.
     #[must_use]
     pub fn of(secret: &[u8; 16], key: &[u8]) -> Self {
         let (first, second) = SipHasher13::new_with_key(secret).hash(key).as_u64();
         Self(first, second)
     }
 
-    /// A byte that is independent of the place in a table, to choose among several tables.
+    /// A byte for choosing among several tables. It is independent of the key's slot within a table.
     #[must_use]
     pub const fn shard(self) -> u8 {
         self.1 as u8
     }
 }
 
-/// The outline of a record with one version and no past.
+/// Packed metadata for the common case: a record with one version and no superseded dots.
 #[derive(Clone, Copy, Debug)]
 struct Single {
     counter: u64,
@@ -92,7 +92,7 @@ impl Packed {
         Single::of(&outline).map_or_else(|| Self::Other(Box::new(outline)), Self::Single)
     }
 
-    /// The memory that an entry with it takes, about.
+    /// The approximate memory, in bytes, of a cache entry with this metadata.
     fn bytes(&self) -> usize {
         match self {
             Self::Single(_) => OUTLINE_BYTES,
@@ -110,7 +110,8 @@ struct Entry {
     outline: Packed,
 }
 
-/// Outlines up to a number of bytes. Memory is allocated as they come. When it is full, the oldest ones are evicted.
+/// A cache of record metadata with a limit in bytes. It allocates memory on demand, and evicts the oldest entries when
+/// full.
 #[derive(Debug)]
 pub struct OutlineTable {
     entries: Vec<Entry>,
@@ -123,7 +124,6 @@ pub struct OutlineTable {
 }
 
 impl OutlineTable {
-    /// An empty table.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         let mut table = Self { entries: Vec::new(), index: HashTable::new(), hand: 0, bytes: 0, bytes_max: 0 };
@@ -131,7 +131,7 @@ impl OutlineTable {
         table
     }
 
-    /// The outline of a key, if it is cached.
+    /// The metadata of a record, if it is cached.
     #[must_use]
     pub fn get(&self, key: Fingerprint) -> Option<Outline> {
         Some(match &self.entries[self.position(key)?].outline {
@@ -140,7 +140,7 @@ impl OutlineTable {
         })
     }
 
-    /// Caches an outline, and evicts others if necessary.
+    /// Caches the metadata of a record, and evicts other entries if necessary.
     pub fn put(&mut self, key: Fingerprint, outline: Outline) {
         let outline = Packed::of(outline);
         if outline.bytes() > self.bytes_max {
@@ -162,19 +162,17 @@ impl OutlineTable {
         entries.push(Entry { key, outline });
     }
 
-    /// Removes the outline of a key.
     pub fn forget(&mut self, key: Fingerprint) {
         if let Some(position) = self.position(key) {
             self.remove(position);
         }
     }
 
-    /// Removes all outlines.
     pub fn clear(&mut self) {
         *self = Self::new(self.bytes_max);
     }
 
-    /// Changes the limit. What no longer fits is evicted, and its memory is freed.
+    /// Changes the memory limit. Entries that no longer fit are evicted, and their memory is freed.
     pub fn resize(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max.min(OUTLINE_BYTES.saturating_mul(u32::MAX as usize));
         if self.bytes > self.bytes_max {
@@ -185,13 +183,13 @@ impl OutlineTable {
         }
     }
 
-    /// Keys that it has outlines of.
+    /// The number of cached keys.
     #[must_use]
     pub const fn keys(&self) -> usize {
         self.entries.len()
     }
 
-    /// The memory that they take, about.
+    /// The approximate memory of all entries, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -202,7 +200,8 @@ impl OutlineTable {
         found.map(|position| *position as usize)
     }
 
-    /// The newest entry takes the position of an evicted one, and the hand passes it. So the order is FIFO, about.
+    /// Evicts entries until at most `bytes` are in use. The newest entry moves into the freed position and `hand` skips
+    /// it, so the order is approximately FIFO.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };
@@ -242,7 +241,7 @@ mod tests {
         Outline { rows: vec![row], digest, ..Outline::default() }
     }
 
-    /// Outlines of all shapes, with numbers at the edges of the packed fields.
+    /// Generates metadata of all shapes, with numbers at the limits of the packed fields.
     fn outlines() -> impl Strategy<Value = Outline> {
         let number = || prop_oneof![8 => 0..3u64, 1 => Just(u32::MAX.into()), 1 => Just(1 << 32), 1 => any::<u64>()];
         let size = prop_oneof![0..3u32, u32::MAX - 3..=u32::MAX];
@@ -265,9 +264,9 @@ mod tests {
     }
 
     proptest! {
-        /// It may forget, but what it says is what was last put.
+        /// The table may evict any entry, but a hit always returns the value that was last put.
         #[test]
-        fn it_is_never_wrong_and_never_too_large(steps in prop::collection::vec(prop_oneof![
+        fn the_table_is_never_stale_and_never_exceeds_its_limit(steps in prop::collection::vec(prop_oneof![
             12 => (0..40u64, outlines()).prop_map(|(number, outline)| Step::Put(number, outline)),
             3 => (0..40u64).prop_map(Step::Forget),
             1 => (0..40 * OUTLINE_BYTES).prop_map(Step::Resize),
@@ -295,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn usual_outlines_take_80_bytes_and_none_is_evicted_before_the_table_is_full() {
+    fn typical_entries_take_80_bytes_and_stay_until_the_table_is_full() {
         let mut table = OutlineTable::new(10_000 * 80);
         (0..10_000).for_each(|number| table.put(key(number), usual(number)));
         assert!((0..10_000).all(|number| table.get(key(number)) == Some(usual(number))));
@@ -303,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_outlines_stay() {
+    fn eviction_keeps_the_newest_entries() {
         let mut table = OutlineTable::new(8 * OUTLINE_BYTES);
         (0..100).for_each(|number| table.put(key(number), usual(number)));
         let cached: Vec<u64> = (0..100).filter(|number| table.get(key(*number)).is_some()).collect();
