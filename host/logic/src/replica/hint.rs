@@ -1,4 +1,4 @@
-//! How hints lie in the store: the one rule by which they are kept, read and removed.
+//! Stores, loads and deletes the hints of hinted handoff.
 //!
 //! ```text
 //! key   = u64 owner | u16 partition | u64 epoch | u64 clock | u64 node, u64 incarnation, u64 counter, all big-endian
@@ -6,9 +6,12 @@
 //! | u64 hash of key and all this | record
 //! ```
 //!
-//! The record is [`crate::model::record`]'s stored form of the one version and what it supersedes, which checks itself. A hint
-//! that counted is as durable as the write was to be. The others ask for no fsync: one that a power cut takes leaves a
-//! difference that anti-entropy finds, and one that it brings back is held already.
+//! The record contains the hinted version and its superseded dots, in the checksummed format of
+//! [`crate::model::record`].
+//!
+//! A hint that counted towards a quorum is as durable as the write requested. Other changes need no fsync. If a power
+//! cut loses a hint, anti-entropy repairs the difference. If it brings a delivered hint back, the owner already has the
+//! write.
 
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
@@ -22,15 +25,15 @@ use bytes::{Buf, BufMut, Bytes};
 use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The first byte of a hint that no client was told of.
+/// The first byte of a hint that did not count towards a quorum.
 pub const FORMAT: u8 = 1;
 /// The first byte of a hint that counted towards the quorum of a write.
 pub const FORMAT_COUNTED: u8 = 2;
 
-/// Bytes of an engine key.
+/// The size of a hint's engine key.
 const KEY_BYTES: usize = 50;
 
-/// Hints that one [`HintWork::Forget`] removes.
+/// The maximum number of hints that one [`HintWork::Forget`] job deletes.
 const FORGET_MAX: usize = 4_096;
 
 impl HintId {
@@ -48,7 +51,7 @@ impl HintId {
         out.into()
     }
 
-    /// Reads an engine key back. `None` when the bytes are not one.
+    /// Decodes an engine key. Returns `None` if the bytes are not the key of a hint.
     #[must_use]
     pub fn from_engine_key(mut bytes: &[u8]) -> Option<Self> {
         if bytes.len() != KEY_BYTES {
@@ -69,7 +72,7 @@ impl HintId {
 }
 
 impl Hint {
-    /// Bytes that it costs, up to a few.
+    /// The approximate stored size of the hint, in bytes.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         let Key { partition_key, sort_key, .. } = &self.key;
@@ -77,7 +80,7 @@ impl Hint {
         (KEY_BYTES + 70 + partition_key.len() + sort_key.len() + value + self.past.bytes()) as u64
     }
 
-    /// The stored form.
+    /// Encodes the hint for the store.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let Key { keyspace, partition_key, sort_key } = &self.key;
@@ -95,7 +98,8 @@ impl Hint {
         out.into()
     }
 
-    /// Reads the stored form back, sharing the bytes of the value. `None` when it is damaged or lies in a wrong place.
+    /// Decodes a stored hint without copying its value. Returns `None` if the bytes are damaged or belong to another
+    /// id.
     #[must_use]
     pub fn decode(id: HintId, bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
@@ -126,7 +130,7 @@ impl HintId {
     }
 }
 
-/// Does the jobs in order, neighbours that change something as one batch. One outcome per job.
+/// Runs the jobs in order, and commits consecutive stores and deletes as one batch. Returns one outcome per job.
 pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut waiting = Waiting::default();
@@ -171,7 +175,7 @@ fn flush(store: &dyn Store, waiting: &mut Waiting<'_>, outcomes: &mut Vec<HintOu
     let Err(error) = store.apply(batch, if sync { Durability::Sync } else { Durability::Os }) else {
         return outcomes.extend(jobs.iter().map(|_| HintOutcome::Done));
     };
-    // What gives room does not wait for what takes it.
+    // On a full disk, retry the deletes alone. They free space, so new hints must not block them.
     let is_removed = matches!(error, StoreError::Full(_)) && {
         let dropped = |work: &&HintWork| if let HintWork::Drop(ids) = work { ids.clone() } else { Vec::new() };
         let removals: Batch = jobs.iter().flat_map(dropped).map(|id| removal(&id)).collect();
@@ -191,7 +195,7 @@ fn look(store: &dyn Store, work: &HintWork) -> Result<HintOutcome, StoreError> {
     }
 }
 
-/// The range of an owner's hints.
+/// The key range of the hints for one owner.
 fn range(owner: NodeId) -> (Bytes, Option<Bytes>) {
     let at = |node: u64| Bytes::copy_from_slice(&node.to_be_bytes());
     (at(owner.0), owner.0.checked_add(1).map(at))
@@ -290,14 +294,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hint_reads_back(owner: u64, counter in 0u64..1 << 40, value: String, counted: bool) {
+        fn a_hint_round_trips(owner: u64, counter in 0u64..1 << 40, value: String, counted: bool) {
             let hint = Hint { counted, ..hint(owner, counter, &value) };
             prop_assert_eq!(HintId::from_engine_key(&hint.id.engine_key()), Some(hint.id));
             prop_assert_eq!(Hint::decode(hint.id, &hint.encode()), Some(hint));
         }
 
         #[test]
-        fn a_flipped_or_missing_bit_is_no_hint(at: prop::sample::Index, bit in 0u8..8, value: String) {
+        fn a_flipped_bit_or_a_truncation_is_detected(at: prop::sample::Index, bit in 0u8..8, value: String) {
             let hint = hint(3, 7, &value);
             let mut bytes = hint.encode().to_vec();
             let i = at.index(bytes.len());
@@ -307,13 +311,14 @@ mod tests {
         }
 
         #[test]
-        fn garbage_is_no_hint_and_no_panic(bytes: Vec<u8>) {
+        fn decoding_garbage_does_not_panic(bytes: Vec<u8>) {
             let _ = Hint::decode(hint(3, 7, "").id, &bytes.into());
         }
 
-        /// Hints replayed twice, in any grouping, between newer writes, leave the record that the writes alone leave.
+        /// Hints are replayed repeatedly, in any grouping, between newer writes. The record must equal the record
+        /// without replays.
         #[test]
-        fn replays_never_change_what_newer_writes_left(
+        fn replayed_hints_never_overwrite_newer_writes(
             counters in prop::collection::btree_set(1u64..40, 1..8),
             steps in prop::collection::vec((any::<prop::sample::Index>(), 1usize..4, any::<bool>()), 1..20),
         ) {
@@ -340,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_one_batch_and_each_job_has_its_outcome() {
+    fn consecutive_changes_share_a_batch_and_each_job_has_its_outcome() {
         let disk = Disk::default();
         let job = |work| HintJob { job: JobId(1), work };
         let jobs = [
@@ -357,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_go_where_there_is_no_room_for_others() {
+    fn hints_can_be_deleted_on_a_full_disk() {
         let disk = Disk::default();
         let job = |work| HintJob { job: JobId(1), work };
         work(&disk, &[job(keep(hint(3, 1, "a"))), job(keep(hint(3, 2, "b")))]);
@@ -376,7 +381,7 @@ mod tests {
         done(&disk, keep(hint(3, 2, "b")));
         disk.lose_power();
         assert_eq!(loaded(&disk, None, 10, 1 << 20), [counted]);
-        let HintOutcome::Counted(counts) = done(&disk, HintWork::Count) else { panic!("a count is asked for") };
+        let HintOutcome::Counted(counts) = done(&disk, HintWork::Count) else { panic!("expected a count") };
         assert_eq!((counts[&NodeId(3)].count, counts[&NodeId(3)].counted), (1, 1));
     }
 
@@ -391,15 +396,15 @@ mod tests {
         assert_eq!(all, [1, 2, 3].map(|counter| hint(3, counter, "value")));
         assert_eq!(loaded(&disk, None, 2, 1 << 20), all[..2]);
         assert_eq!(loaded(&disk, Some(all[1].id), 2, 1 << 20), all[2..]);
-        assert_eq!(loaded(&disk, None, 10, 1), all[..1], "one at least");
+        assert_eq!(loaded(&disk, None, 10, 1), all[..1], "at least one hint is loaded");
         assert_eq!(done(&disk, HintWork::Forget { owner: NodeId(3) }), HintOutcome::Forgotten { more: false });
         assert_eq!((loaded(&disk, None, 10, 1 << 20), disk.hints().len()), (Vec::new(), 3));
     }
 
     #[test]
-    fn a_store_that_fails_keeps_nothing_and_says_so() {
+    fn a_full_disk_refuses_a_hint() {
         let disk = Disk::default();
-        disk.fail(Some(StoreError::Full("no room".into())));
+        disk.fail(Some(StoreError::Full("no space".into())));
         let full = HintOutcome::Refused(crate::protocol::message::Refused::DiskFull);
         assert_eq!(done(&disk, keep(hint(3, 1, "a"))), full);
     }

@@ -1,15 +1,16 @@
-//! The only read-merge-write rule of an owner: puts, and later hints, repair and sync, all pass through here.
+//! Merges writes into an owner's records, with group commit. Puts, hints, read repair and anti-entropy all use this
+//! path.
 //!
-//! A group of jobs becomes one engine batch, one call per resolver and, where a job asks for it, one fsync. One thread
-//! at a time runs this against a store, so one key never has two merges in flight. What the store holds is taken from
-//! its outline where that is remembered: the values that a write replaces are not read.
+//! A group of jobs needs one engine batch, one call per resolver, and one fsync if any job requires it. Only one thread
+//! at a time merges into a store, so merges of one key never overlap. If a record's metadata is cached, the values that
+//! a write replaces are not read.
 //!
-//! States of data types are changed here as well (`typed`), because here is the state that holds all that this node did
-//! to them before. Those that meet stay beside each other: an owner that takes a version from another one runs no code,
-//! and the next operation of a client takes the place of all that it joins.
+//! Operations on data types also run here (module `typed`), because the local record contains all earlier operations of
+//! this node. An owner that receives a state from another owner runs no plugin, and keeps concurrent states as
+//! siblings. The next operation joins and replaces them.
 //!
-//! Some resolvers look at values (`valued`). They are asked about one conflict at a time, and only where they settle a
-//! keyspace is what a write meets read from the store.
+//! Value resolvers (module `valued`) are called once for each conflict. Only they need the stored values to resolve a
+//! conflict.
 
 use super::ports::Ports;
 use super::read::{read, refusal};
@@ -38,50 +39,51 @@ use bytes::Bytes;
 mod typed;
 mod valued;
 
-/// Siblings of one key beyond which no client may add another. They pile up where writers do not say what they have
-/// seen, or a resolver fails. What other owners hold is taken all the same: two of them, each below the bound, may be
-/// above it together, and must become equal.
+/// The maximum number of siblings that client writes may create for one key.
+///
+/// Siblings accumulate when clients write without a context, or when a resolver fails. Versions from other owners are
+/// exempt. Two owners may exceed the limit together, and must still converge.
 pub const SIBLINGS_MAX: usize = 64;
-/// The same for all of their values, bytes: each record has to fit into one message between nodes, also where owners
-/// that were apart have different ones.
+/// The maximum total size of the siblings that client writes may create for one key. A record must fit into one message
+/// between nodes, even after merging the records of diverged owners.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// A version of a slot: what decides about it, and its value unless that is only in the store.
+/// A version that may end up in the record. `fresh` is `None` if its value is only in the store.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
 }
 
-/// One record that the group touches.
+/// The state of one record while a group of jobs is merged into it.
 struct Slot {
     policy: Policy,
     keyspace: KeyspaceId,
-    /// The first job that names it.
+    /// The index of the first job that writes this record.
     first: usize,
-    /// What the store holds, ordered by dot.
+    /// The stored versions before the merge, ordered by dot.
     before: Vec<Row>,
-    /// Ordered by dot, each dot once, none of them past.
+    /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
     past: Context,
-    /// The past is more than what the store holds.
+    /// Whether this group added superseded dots.
     grown: bool,
     changed: bool,
     jobs: Vec<usize>,
-    /// A client waits for one of them.
+    /// Whether any of the jobs is a client's write, to which the sibling limits apply.
     asked: bool,
     failed: Option<Refused>,
-    /// What the store holds, values and all, once somebody had to read it.
+    /// The stored versions with their values, loaded on first use.
     stored: Option<Vec<Version>>,
-    /// Operations that this group adds to the record.
+    /// The receipts of the operations that this group adds to the record.
     receipts: Vec<Receipt>,
 }
 
-/// Figures of one group, for metrics.
+/// Counters of one group commit, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// Keys that had something to settle.
+    /// Keys that had concurrent versions to resolve.
     pub conflicts: u64,
-    /// Of those, settled by no verdict: all siblings were kept.
+    /// Conflicts for which the resolver gave no valid verdict, so that all siblings were kept.
     pub unsettled: u64,
     /// Records written.
     pub written: u64,
@@ -95,16 +97,18 @@ impl core::ops::AddAssign for Figures {
     }
 }
 
-/// Merges each job's version into its record and commits all of them as one batch. One outcome per job, in order.
+/// Merges each job's version into its record, and commits all records in one batch. Returns one outcome per job, in
+/// order.
 ///
-/// [`WriteOutcome::Held`] is said only after the commit, at the strongest durability that any job of the group asks
-/// for. A failing store refuses every job of the group; nothing of it was written then (but see [`StoreError::Fatal`]).
+/// [`WriteOutcome::Stored`] means that the batch is committed at the strongest durability that any accepted job
+/// requires. If the store fails, the jobs are refused and nothing is written, except possibly after
+/// [`StoreError::Fatal`].
 pub fn absorb(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, Figures) {
     let (outcomes, figures, _) = absorb_shadowed(ports, jobs, &Shadows::new());
     (outcomes, figures)
 }
 
-/// The same, and what was settled and committed where a candidate shall be asked about it too.
+/// Like [`merge_writes`], but also returns the committed conflicts that shadow plugins should resolve too.
 pub fn absorb_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
@@ -113,7 +117,7 @@ pub fn absorb_shadowed(
     let (mut outcomes, mut figures, mut trials) = absorb_group(ports, jobs, shadows);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
-        // There may be room for all but one of them: a delete, say, does not wait for somebody's new key.
+        // Retry each job alone, because some may still fit. For example, a new key must not block a delete.
         figures = Figures::default();
         let mut durability = Durability::Os;
         for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
@@ -126,13 +130,13 @@ pub fn absorb_shadowed(
             figures += its;
             trials.extend(tried);
         }
-        // As durable as asked all at once: each fsync takes as long as one for all.
+        // One fsync makes all retried jobs durable. It takes no longer than an fsync for a single job.
         commit_as(ports.store, durability, Batch::new(), &mut outcomes);
     }
     (outcomes, figures, trials)
 }
 
-/// One commit.
+/// Merges the jobs and commits them in one batch, without retries.
 fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<WriteOutcome>, Figures, Vec<Trial>) {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut slots: BTreeMap<Vec<u8>, Slot> = BTreeMap::new();
@@ -140,7 +144,7 @@ fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<
     for (i, job) in jobs.iter().enumerate() {
         let key = job.key.engine_key(ports.partition_bits);
         let slot = slots.entry(key).or_insert_with_key(|key| Slot::open(ports, key, i, job));
-        // The keyspace may have got another resolver between two of them.
+        // The keyspace's resolver may change between two jobs. The policy of the last job applies.
         slot.policy = job.policy;
         outcomes.push(match &job.apply {
             Some(apply) => slot.apply(i, job, apply, ports, &mut gathering),
@@ -182,14 +186,14 @@ fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<
         figures.written = 0;
     }
     for (key, outline) in outlines {
-        // After a failed commit nobody knows what the store holds: the next job on the key looks.
+        // After a failed commit the stored record is uncertain, so the next job must read it from the store.
         if committed { ports.outlines.put(key, outline) } else { ports.outlines.forget(key) }
     }
     let trials = if committed { gathering.trials() } else { Vec::new() };
     (outcomes, figures, trials)
 }
 
-/// Commits, and turns promises that the store did not keep into refusals. False when nothing was committed.
+/// Commits the batch. On failure, turns all successful outcomes into refusals and returns false.
 fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
     let held = |outcomes: &[WriteOutcome], i: usize| outcomes[i].is_held();
     let durability = (0..jobs.len()).filter(|&i| held(outcomes, i)).map(|i| jobs[i].durability).max();
@@ -197,8 +201,8 @@ fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [Wr
 }
 
 fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
-    // A version that lost, or came twice, needs no write. But its ack promises that what superseded it is as durable
-    // as asked, and that may have been written at a weaker level: an empty synced batch makes sure.
+    // A superseded or duplicate version needs no write. But its acknowledgement promises that the stored version is as
+    // durable as requested. That version may have been written without an fsync, so even an empty batch is synced.
     if batch.is_empty() && durability == Durability::Os {
         return true;
     }
@@ -221,13 +225,13 @@ impl Slot {
                     ports.outlines.put(key, outline.clone());
                     (outline, None)
                 }
-                // Nobody else holds what was damaged, so nothing better will come than what a client writes now.
+                // With a single replica, the damaged record can't be restored. So the client's write replaces it.
                 Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (Outline::default(), None),
                 Err(refused) => (Outline::default(), Some(refused)),
             },
         };
         if copies.is_none() {
-            // No record without its part of a sum.
+            // Every record must count in a digest, and an unknown keyspace has no digests to compare.
             failed = Some(Refused::UnknownKeyspace);
         }
         let candidates = outline.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
@@ -251,12 +255,12 @@ impl Slot {
         }
     }
 
-    /// The latest clock of any version but this one.
+    /// The latest timestamp among all versions except `dot`.
     fn latest_beside(&self, dot: Dot) -> Option<Hlc> {
         self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
-    /// Stores a version that exists, and the receipt of the operation that made it.
+    /// Adds the job's version to the record, and keeps the receipt of the operation that produced the version.
     fn take(&mut self, i: usize, job: &WriteJob, mints: &Mints) -> WriteOutcome {
         let outcome = self.admit(i, job, mints);
         if let (Some(id), WriteOutcome::Held) = (job.receipt, &outcome) {
@@ -265,7 +269,7 @@ impl Slot {
         outcome
     }
 
-    /// Puts the job's version beside what is there, in the place of what it has seen, unless there is a reason not to.
+    /// Validates the job's version, adds it to the candidates, and removes the versions that it supersedes.
     fn admit(&mut self, i: usize, job: &WriteJob, mints: &Mints) -> WriteOutcome {
         if !job.version.is_intact() {
             return WriteOutcome::Refused(Refused::Damaged);
@@ -274,14 +278,14 @@ impl Slot {
         if !job.beside.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
-        // Somebody saw it elsewhere and wrote over it: nothing of it is new, whatever its stamp.
+        // A later write has already superseded this version, so its timestamp is irrelevant.
         if job.mint.is_none() && self.past.covers(job.version.dot) {
             self.grow(&job.past);
             self.jobs.push(i);
             return WriteOutcome::Held;
         }
-        // Also where the version itself is here already: a hint or a late copy may have brought it, below what is here.
-        // Between states of a data type stamps decide nothing.
+        // Check the timestamp even if the version is already here: a hint or a late copy may have delivered it
+        // unchecked. Data types are exempt, because timestamps don't order their states.
         let stands = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_beside(job.version.dot).filter(stands) {
             return WriteOutcome::StaleStamp { latest };
@@ -303,7 +307,7 @@ impl Slot {
         if job.mint.is_some() { WriteOutcome::Minted { counter: dot.counter } } else { WriteOutcome::Held }
     }
 
-    /// The highest counter that is known of the job's actor.
+    /// The highest counter of the job's node and incarnation, in the record or in the job's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -311,7 +315,7 @@ impl Slot {
         living.max(self.past.highest(node, incarnation)).max(job.past.highest(node, incarnation))
     }
 
-    /// What these dots name is past.
+    /// Marks these dots as superseded, and removes their versions.
     fn grow(&mut self, past: &Context) {
         if self.past.unite(past) {
             self.candidates.retain(|c| !self.past.covers(c.row.dot));
@@ -320,12 +324,13 @@ impl Slot {
         }
     }
 
-    /// `replaces`: a namesake that is another version is known to be a lie of the disk.
+    /// Inserts a version, ordered by dot. With `replaces`, a different version under the same dot is silently corrupt
+    /// and is overwritten.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
             Err(at) => self.candidates.insert(at, candidate),
-            // Stamped anew by its coordinator, under the dot that it has.
+            // The coordinator gave the write a new timestamp, and kept its dot.
             Ok(at) if self.candidates[at].row.written < candidate.row.written => self.candidates[at] = candidate,
             Ok(at) if replaces && Row { past: 0, ..self.candidates[at].row } != candidate.row => {
                 self.candidates[at] = candidate;
@@ -335,28 +340,28 @@ impl Slot {
         self.changed = true;
     }
 
-    /// Keeps the version at `row` alone.
+    /// Keeps only the version at index `row`.
     fn keep(&mut self, row: usize) {
         let only = self.candidates.swap_remove(row);
         if self.policy.causal {
-            // What lost must not come back with an owner that has not heard of what won.
+            // Supersede the losers, so that an owner that lacks the winner can't bring them back.
             self.candidates.drain(..).for_each(|c| self.past.add(c.row.dot));
             self.grown = true;
         }
-        // All but one version were there before, or this one was: either way something may have gone.
+        // The record changes if the winner is new, or if a stored version lost.
         self.changed = self.grown || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
         self.candidates.clear();
         self.candidates.push(only);
     }
 
-    /// No client adds to more siblings than there may be.
+    /// Refuses the jobs if a client's write would exceed [`SIBLINGS_MAX`].
     fn bound(&mut self) {
         if self.asked && self.candidates.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);
         }
     }
 
-    /// The record to be written, if it changed. Values that only the store has are read now.
+    /// Builds the record to write, or returns `None` if it is unchanged. Reads missing values from the store.
     fn record(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Option<Record>, Refused> {
         if let Some(refused) = self.failed {
             return Err(refused);
@@ -379,7 +384,7 @@ impl Slot {
         Ok(Some(record.with_past(&self.past)))
     }
 
-    /// The candidates with their values. Those that only the store has are read now.
+    /// Returns the candidates with their values. Reads missing values from the store.
     fn versions(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Vec<Version>, Refused> {
         if self.stored.is_none() && self.candidates.iter().any(|c| c.fresh.is_none()) {
             self.stored = Some(read(ports.store, key)?.into_versions());
@@ -392,23 +397,23 @@ impl Slot {
         self.candidates.iter().map(of).collect()
     }
 
-    /// The outline of what the record becomes, and how the sums change with it.
+    /// Returns the metadata of the new record, and appends its digest changes to `deltas`.
     fn outline(&self, key: &[u8], record: &Record, deltas: &mut Vec<Delta>) -> Outline {
         let outline = Outline::of(record);
         digest::difference(key, self.keyspace, &self.before, &outline.rows, deltas);
         outline
     }
 
-    /// How the tombstone that the record amounts to, if it does, is found again once a seal covers it. Where writers
-    /// say what they have seen, tombstones stay.
+    /// The tombstone index entry for the record, if its latest version is a tombstone. Causal keyspaces get no entry,
+    /// because their tombstones are never purged.
     fn note(&self, key: &[u8], outline: &Outline) -> Option<Change> {
         let tombstone = tombstones::tombstone(&outline.rows).filter(|_| !self.policy.causal)?;
         Place::of_engine_key(key).map(|place| tombstones::note(place.partition, tombstone.epoch, key))
     }
 }
 
-/// Asks each resolver once for all conflicts of the group that are its business, and those that look at values about
-/// each.
+/// Resolves the conflicts of a group. A metadata resolver is called once for all its conflicts, and a value resolver
+/// once for each conflict.
 fn settle(
     ports: Ports<'_>,
     jobs: &[WriteJob],
@@ -457,10 +462,11 @@ fn settle(
     figures
 }
 
-/// The resolver's verdicts, if they are an answer to the question: a failure never decides.
+/// Calls the resolver. Returns `None` if it is unavailable, fails or returns invalid verdicts; all siblings are then
+/// kept.
 ///
 /// # Errors
-/// When this node has no room to run the resolver. The same writes may succeed a moment later.
+/// When this node has no capacity to run the resolver. A retry of the writes may succeed.
 fn verdicts(resolve: &dyn Resolve, resolver: ResolverHash, columns: &Columns) -> Result<Option<Vec<Verdict>>, Refused> {
     if resolver == ResolverHash::NOBODY {
         return Ok(None);
@@ -479,8 +485,8 @@ fn describe(rows: impl Iterator<Item = Row>, columns: &mut Columns) {
     columns.close();
 }
 
-/// Merges what several owners hold of one key, for a reader: what none of them knows to be past, settled where no value
-/// must be looked at for it.
+/// Merges the records that several owners returned for a read. Drops superseded versions, then runs the keyspace's
+/// resolver if it needs only metadata.
 #[must_use]
 pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<Item = Record>) -> Record {
     let mut merged = Record::default();
@@ -497,7 +503,7 @@ pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<I
     merged
 }
 
-/// Versions of one key, for a resolver that looks at values.
+/// Converts the versions of one key into the input of a value resolver.
 #[must_use]
 pub fn siblings(key: &Key, versions: &[Version]) -> Siblings {
     let mut columns = Columns::default();

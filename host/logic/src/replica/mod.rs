@@ -1,4 +1,4 @@
-//! What an owner does on its own store: merging writes, reading, hints, anti-entropy, scrub, moves and purges.
+//! The operations of an owner on its local store: merging writes, reads, hints, anti-entropy, scrub, moves and purges.
 //!
 //! These functions are the bodies of disk jobs. [`crate::protocol::job::Job::run`] calls them on a disk thread.
 

@@ -1,7 +1,7 @@
-//! Work on a node's own store for partitions that move, and what people see of a move.
+//! Runs the disk jobs of partition moves, and defines the status that a move reports.
 //!
-//! Who owns what is agreed on in [`crate::cluster`]; when a partition is fetched, handed over and dropped is decided in
-//! [`crate::node`]. Here is what its disk does for that.
+//! [`crate::cluster`] assigns partitions to owners. [`crate::node`] decides when to fetch, hand over and drop a
+//! partition.
 
 use crate::index::digest::{self, Delta};
 use crate::index::metadata::Outline;
@@ -18,62 +18,60 @@ use core::ops::ControlFlow;
 
 mod sweep;
 
-/// Records that one part of a drop looks at, so that writes need not wait long for it.
+/// The maximum number of records that one job of a drop scans, so that it does not delay writes for long.
 const DROP_RECORDS_MAX: usize = 1_024;
-/// Bytes of records after which a part of work on the writer's thread looks at no further one.
+/// A background job on the writer thread stops scanning after this many bytes of records.
 pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
 
-/// A partition on its way in or out of this node.
+/// The status of a partition that moves to or from this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Moving {
-    /// Which.
     pub partition: PartitionId,
-    /// To this node, or away from it.
     pub way: Way,
-    /// How far it is.
     pub phase: Phase,
-    /// Owners that it was compared with, ...
+    /// The number of owners with which the comparison is complete.
     pub compared: u8,
-    /// ... and how many it must be.
+    /// The number of owners with which the partition must be compared.
     pub needed: u8,
     /// Records that were sent or received.
     pub records: u64,
-    /// Bytes sent and received, about.
+    /// The approximate number of bytes sent and received.
     pub bytes: u64,
-    /// Why it did not go on, the last time that it did not.
+    /// The reason why the move last stalled.
     pub error: Option<MoveError>,
 }
 
-/// See [`Moving::way`].
+/// The direction of a move, relative to this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Way {
-    /// This node gains it.
+    /// This node gains the partition.
     In,
-    /// This node owned it, and hands it over.
+    /// This node owned the partition, and hands it over.
     Out,
 }
 
-/// See [`Moving::phase`].
+/// The progress of a move on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// For its turn, or for an owner that can't be reached.
+    /// The move is queued, or waits for an unreachable owner.
     Waiting,
-    /// With that owner.
+    /// This node is comparing the partition with the given owner.
     Comparing(NodeId),
-    /// It makes what it fetched survive a power cut.
+    /// This node is syncing the fetched records to disk.
     Flushing,
-    /// It holds everything; the epoch log is yet to say so.
+    /// This node has all records, and waits for the epoch log to record that.
     Held,
-    /// The owners hold what is here by now. It stays for a while, should this node own it again soon.
+    /// The owners have all of this node's records. This node keeps its copy for a while, in case it regains the
+    /// partition.
     Kept,
-    /// It is removed when those before it are.
+    /// The local copy is queued for deletion.
     Due,
-    /// It removes that.
+    /// This node is deleting its copy.
     Dropping,
 }
 
 impl Phase {
-    /// For people and metrics.
+    /// The name of the phase in status output and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -88,10 +86,10 @@ impl Phase {
     }
 }
 
-/// Why a move does not go on. It is tried again.
+/// The reason why a move has stalled. The node retries the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MoveError {
-    /// There is no stream to an owner. Whether that owner is down is for gossip to say.
+    /// This node has no stream to an owner. Only gossip decides whether that owner is down.
     #[error("this node has no connection to {0}; it tries again")]
     Unreachable(NodeId),
     /// The comparison with an owner was refused, or its connection broke.
@@ -103,12 +101,12 @@ pub enum MoveError {
     /// The other node resolves conflicts with another version of the plugin.
     #[error("{0} resolves conflicts with another version of the plugin: check the plugins of both nodes")]
     PluginDrift(NodeId),
-    /// Our own store failed.
+    /// The local store failed.
     #[error("this node's store failed")]
     Store,
 }
 
-/// Does the work.
+/// Runs one disk job of a move. A store error becomes [`MoveOutcome::Failed`].
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     let done = match work {
@@ -121,7 +119,8 @@ pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     done.unwrap_or(MoveOutcome::Failed)
 }
 
-/// What the sums know, and the first record of each partition besides: a damaged one is in no sum.
+/// Lists the partitions that have records. Besides the digests it checks each partition's first record, because damaged
+/// records count in no digest.
 fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     let mut held: BTreeSet<(PartitionId, u8)> = ports.digests.held().into_iter().collect();
     let mut start = Some(Bytes::new());
@@ -141,22 +140,25 @@ fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     Ok(MoveOutcome::Surveyed(held.into_iter().collect()))
 }
 
-/// Whether a record goes when a partition is dropped, `None` being all of it.
+/// Whether dropping a partition deletes the records of this keyspace. If `only` is `None`, all keyspaces are deleted.
 fn goes(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&Narrow>) -> bool {
     let Some(Narrow { below, keyspaces }) = only else { return true };
     let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
     copies.is_some_and(|copies| copies < *below)
 }
 
-/// What must be added to the sums so that nothing of the keyspaces that go is in them.
+/// The deltas that reset a partition's digests to zero, for the keyspaces that `is_dropped` selects.
 fn without(ports: Ports<'_>, partition: PartitionId, goes: impl Fn(KeyspaceId) -> bool) -> Vec<Delta> {
     let nothing = BTreeMap::new();
     let of = |bucket: u32| ports.digests.correct(partition, bucket as u16, &nothing);
     (0..BUCKETS).flat_map(of).filter(|delta| goes(delta.keyspace)).collect()
 }
 
-/// Removes records from `after` on, and the sums over them in the same batch; behind the last one, what is noted of
-/// them. Others may count on it when all are gone, so only the last batch is synced, and with it those before it.
+/// Deletes the next batch of a partition's records after the key `after`, and updates the digests in that batch. After
+/// the last record, deletes the remaining tombstone index entries.
+///
+/// Other nodes rely on the drop only when it is complete. So only the last batch is synced, which also makes the
+/// earlier batches durable.
 fn drop_part(
     ports: Ports<'_>,
     partition: PartitionId,
@@ -188,14 +190,14 @@ fn drop_part(
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     if only.is_none() {
-        // With the first record: what is left of a partition must not pass for purged.
+        // Delete the purge mark with the first records, so that a partly dropped partition does not count as purged.
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
-    // Damaged records did not say what they had added.
+    // The contributions of damaged records could not be subtracted, so reset what remains of the digests.
     let left = without(ports, partition, |keyspace| goes(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;
@@ -207,7 +209,8 @@ fn drop_part(
     })
 }
 
-/// Removes notes that are left of a partition, as a key may have several; true when there may be more.
+/// Deletes a batch of a partition's remaining tombstone index entries; a key may have several. Returns true if more may
+/// remain.
 fn drop_notes(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
     let (mut batch, (start, end)) = (Vec::new(), tombstones::notes_span(partition, Epoch(u64::MAX - 1)));
     ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
@@ -215,7 +218,7 @@ fn drop_notes(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreErr
         if batch.len() == DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     let more = batch.len() == DROP_RECORDS_MAX;
-    // One that stays says nothing that is not looked up.
+    // No fsync is needed: a stale entry is harmless, because a purge checks the record.
     ports.store.apply(batch, Durability::Os)?;
     Ok(more)
 }
@@ -231,7 +234,7 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // Should a key come back, its record may not know all the dots that were minted here.
+    // If a deleted key returns from another owner, its record may lack dots that this node allocated.
     ports.mints.lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);
@@ -249,9 +252,10 @@ mod tests {
     use crate::replica::absorb;
     use crate::testing::{Disk, LWW, PARTITION_BITS, Rules, job, version};
 
-    /// Engines without range tombstones refuse to remove a whole partition at once, and writers would wait for it.
+    /// Engines without range tombstones refuse to delete a whole partition at once, and one large delete would block
+    /// writes.
     #[test]
-    fn a_partition_is_dropped_in_parts_until_nothing_of_it_is_left() {
+    fn a_partition_is_dropped_completely_in_bounded_batches() {
         const KEYS: u64 = 3 * DROP_RECORDS_MAX as u64;
         let disk = Disk::default();
         let key = |partition_key: &'static str, n: u64| Key {
@@ -287,6 +291,6 @@ mod tests {
             ControlFlow::Continue(())
         })
         .unwrap();
-        assert_eq!(notes, BTreeMap::from([(Some(other), KEYS)]), "no mark is left either");
+        assert_eq!(notes, BTreeMap::from([(Some(other), KEYS)]), "the purge mark is deleted too");
     }
 }

@@ -1,4 +1,4 @@
-//! How an owner reads a page from its store.
+//! Reads one page of a range read or a scan from an owner's store.
 
 use crate::model::id::{BUCKETS, Key, Place};
 use crate::model::record::{DecodeError, Record};
@@ -11,13 +11,13 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use core::ops::ControlFlow;
 
-/// Bytes of records that are read for one page, about: a client waits for it.
+/// The approximate limit on the bytes that are read for one page. It bounds the client's wait.
 const READ_BYTES_MAX: usize = 8 << 20;
 
-/// The records of a scan share buffers of this size, which saves four allocations for each.
+/// The records of a scan share buffers of this size, which saves four allocations per record.
 const SCAN_BUFFER_BYTES: usize = 32 << 10;
 
-/// Reads a page of this owner's records. With it comes the key of a record that is damaged, if one was met.
+/// Reads a page of this owner's records. If the read fails on a damaged record, also returns that record's key.
 #[must_use]
 pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) {
     let span = &ask.span;
@@ -58,7 +58,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
         if let Err(error) = done {
             return (PageOutcome::Refused(refusal(&error)), None);
         }
-        // Other keyspaces lie between, a few records in each bucket.
+        // Each bucket has a few records of other keyspaces. Seek over them.
         match elsewhere.and_then(|met| next_place(ports, span, &met)) {
             Some(next) if next > at => at = next,
             _ => break,
@@ -67,7 +67,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// Where the keyspace goes on behind a record of another one.
+/// The key at which the span's keyspace continues after `met`, a record of another keyspace.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -79,12 +79,14 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// Records of the asker that were not met yet, and their positions.
+    /// The fingerprints of the coordinator's records that this read has not found yet, with their positions in the
+    /// request.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,
-    /// Of the page, and of all that was read.
+    /// The size of the page so far, in bytes.
     bytes: usize,
+    /// The bytes read from the store, including records that the page omits.
     read: usize,
     last: Option<Vec<u8>>,
     failed: Option<(Refused, Option<Key>)>,
@@ -131,7 +133,7 @@ impl Reading<'_> {
         ControlFlow::Continue(())
     }
 
-    /// There is more, but not in this page.
+    /// Ends a full page, and sets the position at which the next page starts.
     fn stop(&mut self) -> ControlFlow<()> {
         self.page.stop = self.last.as_ref().map(|last| self.ask.span.after(last));
         ControlFlow::Break(())

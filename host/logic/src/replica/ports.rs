@@ -1,4 +1,4 @@
-//! What a disk job works with: the store, its indexes, and the plugins.
+//! The dependencies of a disk job: the store, its indexes, and the plugins.
 
 use crate::index::digest::Digests;
 use crate::index::dots::Mints;
@@ -7,44 +7,42 @@ use crate::model::record::Record;
 use crate::port::{DataTypes, Resolve, Store};
 use crate::protocol::message::Refused;
 
-/// What an owner works with.
+/// The store, the indexes and the plugins that a disk job uses.
 #[derive(Clone, Copy)]
 #[expect(missing_debug_implementations, reason = "borrowed trait objects")]
 pub struct Ports<'a> {
-    /// Where records lie.
     pub store: &'a dyn Store,
-    /// What is remembered of them. Nobody else changes it, or the table of records, meanwhile.
+    /// Cached metadata of the records. During a write job, no other thread changes this cache or the records.
     pub outlines: &'a dyn Outlines,
-    /// The sums over the records: they change when the records do.
+    /// The anti-entropy digests, which must change together with the records.
     pub digests: &'a dyn Digests,
-    /// Names for new writes of causal keyspaces.
+    /// Allocates the dots of new writes in causal keyspaces.
     pub mints: &'a Mints,
-    /// Settles siblings.
+    /// Runs the resolver plugins.
     pub resolve: &'a dyn Resolve,
-    /// Changes states of data types.
+    /// Runs the data type plugins.
     pub types: &'a dyn DataTypes,
-    /// Q = 2^bits.
+    /// The cluster has 2^`partition_bits` partitions.
     pub partition_bits: u8,
 }
 
-/// Shared between the writer, which changes it, and the threads that answer digest reads.
+/// A cache of record metadata, shared by the writer thread and the threads that serve digest reads.
 pub trait Outlines: Send + Sync {
-    /// The outline of the record under this engine key, if it is cached.
+    /// The metadata of the record with this engine key, if it is cached.
     fn get(&self, key: &[u8]) -> Option<Outline>;
 
-    /// Caches an outline. The cache may evict other outlines to make room.
+    /// Caches the metadata of a record. The cache may evict other entries.
     fn put(&self, key: &[u8], outline: Outline);
 
-    /// Removes the outline of the record under this engine key.
+    /// Removes the entry of the record with this engine key.
     fn forget(&self, key: &[u8]);
 
-    /// Removes all outlines.
     fn clear(&self);
 
-    /// The digest of a record, for a reader: from the cache, or else from `read`.
+    /// Returns the digest of a record from the cache. On a miss, calls `read` to load the record.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// When `read` fails.
     fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
         self.get(key).map_or_else(|| Ok(read()?.digest()), |outline| Ok(outline.digest))
     }

@@ -1,9 +1,10 @@
-//! What a node's disk does for seals: it looks what is kept for others, and removes tombstones that a seal covers.
+//! Runs the disk jobs of tombstone GC: checks for pending hints, and purges the tombstones that a GC watermark covers.
 //!
-//! What may be removed, and when, is decided in [`crate::node`]; why it never comes back, in
-//! `docs/design/tombstones.md`. A purge goes by notes ([`crate::index::tombstones`]), a part at a time, without an fsync: what a
-//! power cut brings back is removed once more, as the mark that says so is gone with it. A partition without a mark is
-//! read as a whole.
+//! [`crate::node`] decides what to purge and when. `docs/design/tombstones.md` explains why deleted data can't return.
+//!
+//! A purge follows the tombstone index ([`crate::index::tombstones`]) in small batches, without an fsync. If a power
+//! cut brings tombstones back, it also reverts the purge mark, so the purge runs again. A partition without a purge
+//! mark is scanned completely.
 
 use crate::index::digest::{self, Delta};
 use crate::index::metadata::Outline;
@@ -20,10 +21,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Notes, or records, that one part of a purge looks at, so that writes need not wait long for it.
+/// The maximum number of index entries or records that one purge job reads, so that it does not delay writes for long.
 const PART_MAX: usize = 1_000;
 
-/// Does the work.
+/// Runs one disk job of tombstone GC.
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &SealWork) -> SealOutcome {
     let done = match work {
@@ -48,7 +49,8 @@ fn marks(ports: Ports<'_>) -> Result<SealOutcome, StoreError> {
     Ok(SealOutcome::Marks(found))
 }
 
-/// Looks whether a hint of that epoch, or of one before, is kept. If not, it stays so after a power cut.
+/// Checks whether any hint of `epoch` or an earlier epoch is pending. If none is, syncs the store, so that a power cut
+/// can't bring such a hint back.
 fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<SealOutcome, StoreError> {
     let (mut keeps, mut least): (_, Option<Hlc>) = (None, None);
     ports.store.scan(Table::Hints, &[], None, &mut |key, _| {
@@ -67,25 +69,25 @@ fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<SealOutcome, StoreError> {
     Ok(SealOutcome::Drained { least })
 }
 
-/// What a part comes to.
+/// The changes that one purge job accumulates.
 struct Part<'a> {
     ports: Ports<'a>,
     purge: &'a Purge,
     batch: Batch,
     deltas: Vec<Delta>,
-    /// A record may have several notes.
+    /// The keys of the purged records. A set, because a record may have several index entries.
     gone: BTreeSet<Bytes>,
 }
 
-/// What is to be done about a record.
+/// What a purge does with a record.
 enum Verdict {
-    /// It is removed: a tombstone of that epoch.
+    /// The record is a tombstone of this epoch, and is purged.
     Goes(Epoch),
-    /// It is a tombstone that a later seal may cover, of that epoch.
+    /// The record is a tombstone of this epoch, and waits for a later watermark.
     Waits(Epoch),
-    /// Something else.
+    /// The record is not a tombstone, or its keyspace is not purged.
     Stays,
-    /// It can't be read: nobody knows.
+    /// The record can't be decoded, or its keyspace is unknown.
     Unknown,
 }
 
@@ -107,7 +109,7 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<SealOutcome, StoreError> {
 }
 
 impl Part<'_> {
-    /// Goes by the notes; where the next part goes on.
+    /// Purges by following the tombstone index. Returns the key after which the next job resumes.
     fn notes(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, seal, after, .. } = self.purge;
         let (start, end) = tombstones::notes_span(*partition, seal.epoch);
@@ -128,7 +130,7 @@ impl Part<'_> {
             let value = self.ports.store.get(Table::Records, engine_key)?.unwrap_or_default();
             bytes += value.len();
             let engine_key = key.slice_ref(engine_key);
-            // One that waits has a note of its own epoch.
+            // A deferred tombstone needs only the index entry of its own epoch.
             let done = match self.look(&engine_key, &value) {
                 Verdict::Goes(_) | Verdict::Stays => true,
                 Verdict::Waits(noted) => noted != epoch,
@@ -141,7 +143,7 @@ impl Part<'_> {
         Ok(last.filter(|_| more))
     }
 
-    /// Looks at all records; where the next part goes on.
+    /// Purges by scanning all records. Returns the key after which the next job resumes.
     fn records(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
@@ -166,6 +168,7 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
+    /// Decides what to do with a record, and adds its deletion to the batch if the watermark covers it.
     fn look(&mut self, engine_key: &Bytes, value: &Bytes) -> Verdict {
         let Some(keyspace) = Key::from_engine_key(engine_key).map(|key| key.keyspace) else { return Verdict::Stays };
         if !self.purge.keyspaces.contains(&keyspace) {
@@ -207,7 +210,7 @@ mod tests {
         assert!(absorb(disk.ports(&Rules::Work), &jobs).0[0].is_held());
     }
 
-    /// Purges all partitions: how many records went.
+    /// Purges all partitions, and returns the number of removed records.
     fn purge(disk: &Disk, seal: Mark, whole: bool) -> u64 {
         let all = (0..1 << PARTITION_BITS).map(PartitionId);
         all.map(|partition| {
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_seal_covers_goes_and_nothing_else() {
+    fn a_purge_removes_exactly_the_tombstones_that_the_watermark_covers() {
         let disk = Disk::default();
         write(&disk, "value", (3, 10), Some("v"));
         write(&disk, "covered", (3, 11), None);
@@ -251,7 +254,7 @@ mod tests {
         assert_eq!(purge(&disk, mark(4, 50), false), 1);
         let there = |name: &str| !disk.record(&key(name)).is_empty();
         assert!(!there("covered") && ["value", "later epoch", "later clock", "written again"].into_iter().all(there));
-        assert_eq!(notes(&disk), 2, "of those that wait for a later seal");
+        assert_eq!(notes(&disk), 2, "two tombstones wait for a later watermark");
         assert_sums(&disk);
         assert_eq!((purge(&disk, mark(6, 100), false), notes(&disk)), (2, 0));
         assert_sums(&disk);
@@ -269,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn many_go_in_parts() {
+    fn a_purge_removes_thousands_of_tombstones() {
         let disk = Disk::default();
         for i in 0..3_000 {
             write(&disk, &format!("k{i}"), (3, 10 + i), None);
@@ -279,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_without_a_mark_is_read_as_a_whole() {
+    fn a_partition_without_a_purge_mark_is_scanned_completely() {
         let disk = Disk::default();
         write(&disk, "old", (3, 10), None);
         write(&disk, "new", (8, 80), None);
@@ -288,13 +291,13 @@ mod tests {
             let notes = Change::DeleteRange { table: Table::Digests, start, end };
             disk.apply(alloc::vec![notes, tombstones::unmark(partition)], Durability::Os).unwrap();
         }
-        assert_eq!((notes(&disk), purge(&disk, mark(4, 50), false)), (0, 0), "nobody told");
-        assert_eq!((purge(&disk, mark(4, 50), true), notes(&disk)), (1, 1), "what waits is noted now");
+        assert_eq!((notes(&disk), purge(&disk, mark(4, 50), false)), (0, 0), "the index is empty");
+        assert_eq!((purge(&disk, mark(4, 50), true), notes(&disk)), (1, 1), "the deferred tombstone is indexed");
         assert_eq!(purge(&disk, mark(9, 90), false), 1);
     }
 
     #[test]
-    fn a_partition_that_is_read_as_a_whole_keeps_no_note_of_what_went() {
+    fn a_full_scan_deletes_the_index_entries_of_purged_tombstones() {
         let disk = Disk::default();
         write(&disk, "old", (3, 10), None);
         write(&disk, "new", (8, 80), None);
@@ -302,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn where_another_rule_than_the_last_write_decides_tombstones_stay() {
+    fn only_last_write_wins_keyspaces_are_purged() {
         let disk = Disk::default();
         for keyspace in [FIRST, CARTS] {
             let version = Version { epoch: Epoch(3), ..version(1, 10, Hlc(10), None) };
@@ -310,12 +313,12 @@ mod tests {
             write.policy.causal = keyspace == CARTS;
             assert!(absorb(disk.ports(&Rules::Fail), &[write]).0[0].is_held());
         }
-        assert_eq!(notes(&disk), 1, "none in the causal one");
+        assert_eq!(notes(&disk), 1, "the causal keyspace has no index entry");
         assert_eq!((purge(&disk, mark(9, 90), true), purge(&disk, mark(9, 90), false)), (0, 0));
     }
 
     #[test]
-    fn what_a_power_cut_brings_back_comes_back_with_its_mark() {
+    fn a_power_cut_reverts_a_purge_together_with_its_mark() {
         let disk = Disk::default();
         let marks = || match work(disk.ports(&Rules::Work), &SealWork::Marks) {
             SealOutcome::Marks(marks) => marks,
@@ -333,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_record_keeps_its_note() {
+    fn a_damaged_record_keeps_its_index_entry() {
         let disk = Disk::default();
         write(&disk, "k", (3, 10), None);
         disk.damage(&key("k"));
@@ -341,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_drained_when_it_keeps_no_hint_of_that_epoch_or_before_durably() {
+    fn a_disk_is_durably_drained_once_it_has_no_hint_up_to_the_epoch() {
         let disk = Disk::default();
         let drain = |epoch| work(disk.ports(&Rules::Work), &SealWork::Drain { epoch: Epoch(epoch) });
         assert_eq!(drain(3), SealOutcome::Drained { least: None });
@@ -363,8 +366,8 @@ mod tests {
         hint::work(&disk, &[HintJob { job: JobId(1), work: HintWork::Drop(alloc::vec![old]) }]);
         assert_eq!(drain(3), SealOutcome::Drained { least: Some(Hlc(60)) });
         disk.lose_power();
-        assert_eq!(drain(3), SealOutcome::Drained { least: Some(Hlc(60)) }, "it stays so");
-        disk.fail(Some(StoreError::Io("it was told to".into())));
+        assert_eq!(drain(3), SealOutcome::Drained { least: Some(Hlc(60)) }, "the result survives a power cut");
+        disk.fail(Some(StoreError::Io("injected failure".into())));
         assert_eq!(drain(3), SealOutcome::Failed);
     }
 }

@@ -6,7 +6,7 @@ use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
 use crate::protocol::message::{ReadOutcome, Refused, Want};
 
-/// How a peer hears of a store's error.
+/// Converts a store error into the refusal that is sent to the coordinator.
 #[must_use]
 pub fn refusal(error: &StoreError) -> Refused {
     match error {
@@ -15,13 +15,13 @@ pub fn refusal(error: &StoreError) -> Refused {
     }
 }
 
-/// The digest of what this owner holds of `key`, where that takes no disk.
+/// Answers a digest read from the metadata cache, without disk access. Returns `None` on a cache miss.
 #[must_use]
 pub fn remembered(outlines: &dyn Outlines, key: &Key, partition_bits: u8) -> Option<ReadOutcome> {
     outlines.get(&key.engine_key(partition_bits)).map(|outline| ReadOutcome::Digest(outline.digest))
 }
 
-/// What this owner holds of `key`. A digest that is remembered costs no disk.
+/// Reads this owner's record of `key`, or its digest. A cached digest needs no disk access.
 #[must_use]
 pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
     let key = key.engine_key(ports.partition_bits);

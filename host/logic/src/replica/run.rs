@@ -5,10 +5,10 @@ use crate::replica::{self, Ports, hint, moves, purge, scrub, sync};
 use core::slice;
 
 impl Job {
-    /// Does the job on the calling thread, which must be that of [`Job::queue`].
+    /// Runs the job on the calling thread, which must be the thread that serves [`Job::queue`].
     ///
-    /// A write or a hint job is committed alone here. A caller with many of them commits them as a group, with
-    /// [`replica::absorb`] or [`hint::work`], and calls [`Job::done`] for each.
+    /// Each write or hint job gets its own commit here. For a group commit, pass the jobs to [`replica::merge_writes`]
+    /// or [`hint::work`], and call [`Job::done`] for each.
     #[must_use]
     pub fn run(self, ports: Ports<'_>) -> Done {
         let mut damaged = None;

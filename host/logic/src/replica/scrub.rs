@@ -1,17 +1,18 @@
-//! A slow look at what the disk really holds.
+//! Scrub: detects silent corruption by comparing the stored records with their digests.
 //!
-//! A *look* recomputes the sums of bucket after bucket from the records, beside everything else that goes on: a write
-//! may come between its reading and its comparing. So what seems wrong is only suspected, and a *check* of that one
-//! bucket makes sure, on the thread that runs [`crate::replica::absorb`], between two groups: then nothing changes
-//! meanwhile.
+//! A *scan* recomputes the digests bucket by bucket, concurrently with writes. A write between reading and comparing
+//! causes a false alarm, so a scan only reports suspects. A *check* then confirms each suspect bucket. It runs on the
+//! writer thread between two group commits, so the records can't change.
 //!
-//! A check sets the sums to what the records say. Where a record is gone, or is another one than was written, they
-//! differ from the other owners' then, and the comparison that must follow mends it. A record whose checksum fails
-//! counts for nothing and stays where it is: it is not served, no write is merged into it, and whoever asks for it is
-//! told so. Had it been taken away, this owner would say that there is nothing, and a read quorum might believe it.
-//! Once all other owners have said what they hold of the key, a *repair* puts that in its place, and keeps the damaged
-//! bytes under [`QUARANTINE`]. A write that had counted here may still be on its way to those owners: the record stays
-//! *unsure* until it was compared with them, also for a process that starts in between.
+//! A check resets the digests to match the records. If a record was lost or altered, the digests then differ from those
+//! of the other owners, and anti-entropy repairs the record.
+//!
+//! A record that fails its checksum counts in no digest, and reads and writes of its key are refused. It stays in
+//! place: otherwise this owner would report the key as absent, and a read quorum might accept that.
+//!
+//! After all other owners have sent their copies, a *restore* replaces the record, and keeps the damaged bytes under
+//! [`QUARANTINE`]. A write that this owner acknowledged may still be in flight to the other owners. So the record is
+//! marked *unsure* until it has been compared with them. The mark survives a restart.
 
 #[cfg(test)]
 mod tests;
@@ -29,22 +30,23 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Where bytes of damaged records lie in [`Table::Digests`], before their engine key. For people who look for them.
+/// The key prefix in [`Table::Digests`] under which damaged records are kept for analysis. The engine key follows it.
 pub const QUARANTINE: &[u8] = &[0x80];
 
-/// Where engine keys of records lie in [`Table::Digests`] that are unsure; no value.
+/// The key prefix in [`Table::Digests`] that marks a restored record as not yet compared. The engine key follows it,
+/// and the value is empty.
 const UNSURE: u8 = 6;
 
-/// Damaged records that one check names; the next pass goes on.
+/// The maximum number of damaged records that one check reports. The next pass finds the rest.
 pub const DAMAGED_MAX: usize = 64;
 
-/// Bytes of records after which a look ends, at the end of a bucket.
+/// After this many bytes of records, a scan stops at the end of the current bucket.
 pub const LOOK_BYTES_MAX: u64 = 256 << 10;
 
-/// Suspects after which a look ends, so that a disk that lost everything is checked piece by piece.
+/// The maximum number of suspect buckets that one scan reports, so that a wiped disk is checked in small steps.
 pub const SUSPECTS_MAX: usize = 64;
 
-/// Does the work.
+/// Runs one disk job of a scrub.
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
     match work {
@@ -63,7 +65,7 @@ pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
     }
 }
 
-/// Records that were mended and not compared with the other owners since: a process that starts asks for them.
+/// Lists the restored records that have not been compared with the other owners yet. A node loads this list at startup.
 ///
 /// # Errors
 /// When the store can't read.
@@ -80,7 +82,7 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// Nothing of a partition is unsure: none of it is here any more.
+/// The change that deletes the unsure marks of a dropped partition.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }
@@ -99,13 +101,13 @@ fn unreadable(error: &StoreError, bucket: u16) -> ScrubOutcome {
     }
 }
 
-/// What a record of the table says.
+/// The result of decoding a stored record.
 enum Seen {
-    /// Its versions, and its keyspace.
+    /// The record's keyspace and the metadata of its versions.
     Versions(KeyspaceId, Vec<crate::index::metadata::Row>),
-    /// Its bytes are not what was written.
+    /// The record is malformed or fails its checksum.
     Damaged,
-    /// Of a later release: not the disk's fault.
+    /// The record is from a later release, so it is not a disk fault.
     Unknown,
 }
 
@@ -122,7 +124,7 @@ fn first_key(partition: PartitionId, bucket: u16) -> u32 {
     (u32::from(partition.0) << 16) | u32::from(bucket)
 }
 
-/// Looks at the buckets from this one on.
+/// Scans a partition from bucket `from` on, and reports the buckets that appear not to match their digests.
 fn look(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     let end = first_key(partition, u16::MAX).checked_add(1).map(u32::to_be_bytes);
     let start = first_key(partition, from).to_be_bytes();
@@ -153,7 +155,7 @@ fn look(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         ControlFlow::Continue(())
     });
     if let Err(error) = done {
-        // What came before it is looked at again when the pass comes here next time.
+        // The next pass scans the buckets before the error again.
         return unreadable(&error, bucket);
     }
     let last = looked.next.map_or(BUCKETS as u16 - 1, |next| next - 1);
@@ -168,10 +170,10 @@ fn look(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     ScrubOutcome::Looked(looked)
 }
 
-/// Compares the records of one bucket with the sums kept, and sets those right.
+/// Compares the records of one bucket with its digests, and corrects the digests.
 ///
 /// # Errors
-/// When the store can't read or write; nothing changed then (but see [`StoreError::Fatal`]).
+/// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
 fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checked, StoreError> {
     let first = first_key(partition, bucket);
     let end = first.checked_add(1).map(u32::to_be_bytes);
@@ -202,7 +204,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         let done = ports.store.apply(ports.digests.stage(deltas), Durability::Sync);
         ports.digests.settle(done.is_ok());
         done?;
-        // What is remembered may be what the disk no longer holds.
+        // The cache may describe records that the disk has lost.
         ports.outlines.clear();
     }
     for key in &checked.damaged {
@@ -211,11 +213,11 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
     Ok(checked)
 }
 
-/// Puts what the other owners hold in the place of a damaged record, and keeps its bytes for people. A record that can
-/// be read (again) is left as it is. Of a dropped keyspace nothing is kept.
+/// Replaces a damaged record with `record`, merged from the other owners, and keeps the damaged bytes for analysis. A
+/// record that is readable again stays unchanged. For a dropped keyspace, nothing is stored or kept.
 ///
 /// # Errors
-/// When the store can't read or write; nothing changed then (but see [`StoreError::Fatal`]).
+/// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
 fn mend(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> {
     let engine_key = Bytes::from(key.engine_key(ports.partition_bits));
     let bytes = ports.store.get(Table::Records, &engine_key)?.unwrap_or_default();
@@ -237,7 +239,7 @@ fn mend(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> 
     } else {
         Change::Put { table: Table::Records, key: engine_key.clone(), value: record.encode() }
     });
-    // A note too many does no harm.
+    // Index the tombstone whatever the keyspace's resolver is: a needless index entry is harmless.
     let noted = tombstones::tombstone(&outline.rows).zip(Place::of_engine_key(&engine_key));
     batch.extend(noted.map(|(row, place)| tombstones::note(place.partition, row.epoch, &engine_key)));
     batch.extend(ports.digests.stage(deltas));

@@ -1,7 +1,7 @@
-//! Finds the records of some keyspaces among all records.
+//! Finds the records of selected keyspaces with a skip scan.
 //!
-//! A keyspace has records in each bucket of each partition, between those of other keyspaces. So this skips from one
-//! place to the next, and reads nothing in between.
+//! Engine keys are ordered by partition, bucket and keyspace, so keyspaces are interleaved. A skip scan seeks from
+//! bucket to bucket, and does not read the other keyspaces in between.
 
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::port::{Read, StoreError, Table};
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Partition, bucket and keyspace: what an engine key begins with, as a number.
+/// The first 8 bytes of an engine key as a number: partition, bucket and keyspace.
 pub(crate) fn prefix_of(engine_key: &[u8]) -> Option<u64> {
     engine_key.first_chunk().map(|prefix| u64::from_be_bytes(*prefix))
 }
@@ -19,8 +19,8 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Where the records of the next wanted keyspace begin, after all records with this prefix. `first` returns the first
-/// wanted keyspace from an id on.
+/// The key to seek to after all records with this prefix: the start of the next wanted keyspace. `first` returns the
+/// lowest wanted keyspace id at or above its argument.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));
@@ -29,8 +29,8 @@ pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Opt
     here.or_else(next).map(|place| Bytes::copy_from_slice(&place.to_be_bytes()))
 }
 
-/// Some records of a keyspace, as they are stored: at most `count_max`, from a partition on. It looks at `looks_max`
-/// places at most.
+/// Returns up to `count_max` encoded records of a keyspace, starting at partition `from`. Makes at most `seeks_max`
+/// seeks.
 ///
 /// # Errors
 /// When the store can't read.
@@ -51,7 +51,7 @@ pub fn sample(
             if keyspace_of(prefix) == keyspace {
                 found.extend(Key::from_engine_key(key).map(|key| (key, Bytes::copy_from_slice(value))));
             }
-            // One of each bucket: they are spread over all of them.
+            // Take one record from each bucket, so that the sample is spread over many buckets.
             ControlFlow::Break(())
         })?;
     }

@@ -1,13 +1,14 @@
-//! What a candidate would have made of conflicts that the resolver of a keyspace has settled. Nothing depends on it.
+//! Compares a shadow plugin, the *candidate*, with a keyspace's active resolver on real conflicts. The results never
+//! affect data.
 //!
-//! What was settled becomes a [`Trial`] once it is committed, or its reader answered. Whoever has time for it asks the
-//! candidate ([`Trial::run`]) and writes down where the two differ ([`Book`]); where nobody has time, that is written
-//! down as well. A candidate that fails has differed from nobody: its failures are counted apart.
+//! A resolved conflict becomes a [`Trial`] after its commit, or after its read is answered. A background thread runs
+//! the candidate ([`Trial::run`]), and records the differences in a [`TrialLog`]. Dropped trials and failures of the
+//! candidate are counted separately, not as differences.
 //!
-//! Each owner looks at the conflicts that it meets itself, so that N owners count a write N times.
+//! Each owner runs trials for its own conflicts, so N owners count one write N times.
 //!
-//! The same is done for data types: another version applies the operations that one owner has applied, and answers the
-//! questions of readers. Both must lead to the same answers (`typed`).
+//! Data types can have a shadow too (module `typed`). The candidate repeats the operations and queries of the active
+//! version, and must return the same answers.
 
 use crate::cluster::{Shadow, Shadows};
 use crate::model::id::{Dot, Key, KeyspaceId};
@@ -20,104 +21,101 @@ pub use typed::Called;
 
 mod typed;
 
-/// Conflicts that one keyspace's book remembers, the newest.
+/// The maximum number of samples for one keyspace. The newest samples are kept.
 pub const SAMPLES_MAX: usize = 16;
-/// And all of them together.
+/// The maximum number of samples for all keyspaces together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
-/// Versions that are shown of a conflict.
+/// The maximum number of versions in a sample.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
-/// Bytes that are shown of a value that a merge has made.
+/// The maximum number of bytes that a sample shows of a merged value.
 pub const SAMPLE_BYTES_MAX: usize = 64;
 
-/// Conflicts of one keyspace, settled, and whom to ask about them as well.
+/// Resolved conflicts of one keyspace, which its shadow plugin should resolve too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trial {
-    /// Whose.
     pub keyspace: KeyspaceId,
-    /// Who settled, and who is asked.
+    /// The active plugin and the candidate.
     pub shadow: Shadow,
     settled: Settled,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Settled {
-    /// By an owner that saw nothing but what is known about versions.
+    /// Conflicts that an owner resolved from the metadata of the versions.
     Metadata { keys: Vec<Key>, conflicts: Columns, verdicts: Vec<Verdict> },
-    /// By somebody who has seen the values, for an owner or a reader.
+    /// A conflict that a value resolver merged, for a write or a read.
     Values { key: Key, siblings: Siblings, merged: Merged },
-    /// By a data type, which was asked to do or to say something.
+    /// An operation or a query on a data type.
     DataType { key: Key, called: Called },
 }
 
-/// What came of a [`Trial`].
+/// The result of a [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// Conflicts that the candidate was asked about.
+    /// The number of conflicts that the candidate received.
     pub conflicts: u64,
-    /// Of those, the ones that it would have settled otherwise.
+    /// The number of conflicts that the candidate resolved differently.
     pub differs: u64,
-    /// The last of these.
+    /// The latest conflicts that the candidate resolved differently.
     pub samples: Vec<Sample>,
-    /// It had no answer, to none of the conflicts, and this is why.
+    /// The candidate's error. A failure applies to all conflicts of the trial.
     pub failure: Option<ResolveError>,
 }
 
-/// A conflict that two resolvers settle in two ways.
+/// A conflict that the active resolver and the candidate resolve differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
-    /// Its key.
     pub key: Key,
-    /// What met: at most [`SAMPLE_VERSIONS_MAX`], those first about which the two differ.
+    /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. Versions on which the plugins disagree have
+    /// priority.
     pub versions: Vec<SampleVersion>,
-    /// How many met.
+    /// The total number of conflicting versions.
     pub versions_all: usize,
-    /// A new value, where the resolver made one.
+    /// The merged value, if the active resolver produced one.
     pub active: Option<SampleValue>,
-    /// Where the candidate did.
+    /// The merged value, if the candidate produced one.
     pub candidate: Option<SampleValue>,
-    /// When it was written down, milliseconds since 1970.
+    /// The time when the sample was recorded, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// What is known about a version, and what becomes of it.
+/// The metadata of a conflicting version, and the verdicts of both plugins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SampleVersion {
-    /// Its name.
     pub dot: Dot,
-    /// Its clock.
+    /// The timestamp of the write.
     pub written: u64,
-    /// Bytes of its value.
+    /// Size of the value in bytes.
     pub size: u32,
-    /// It is a delete.
     pub tombstone: bool,
-    /// Hash of its value.
+    /// Hash of the value.
     pub digest: u64,
-    /// The resolver keeps it.
+    /// Whether the active resolver keeps this version.
     pub active: bool,
-    /// The candidate would.
+    /// Whether the candidate would keep this version.
     pub candidate: bool,
 }
 
-/// A value that a merge has made.
+/// An excerpt of a merged value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SampleValue {
-    /// So many.
+    /// The size of the whole value.
     pub bytes: usize,
-    /// How it begins: at most [`SAMPLE_BYTES_MAX`].
+    /// The first bytes of the value, at most [`SAMPLE_BYTES_MAX`].
     pub head: Bytes,
 }
 
-/// Who shall be asked about what `active` has settled.
+/// The keyspace's shadow, if it is running and was set up for the plugin `active`.
 fn beside(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
 
-/// Gathers the conflicts of one commit.
+/// Collects the trials of one commit.
 #[derive(Debug)]
 pub(crate) struct Gathering<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// Each of one conflict.
+    /// Trials of value resolvers and data types. Each has a single conflict.
     by_value: Vec<Trial>,
 }
 
@@ -126,7 +124,7 @@ impl<'a> Gathering<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// A conflict that `active` has settled, if somebody shall be asked about it too.
+    /// Adds a conflict that `active` resolved from metadata, if the keyspace has a shadow.
     pub(crate) fn settled(
         &mut self,
         key: &Key,
@@ -145,12 +143,12 @@ impl<'a> Gathering<'a> {
         }
     }
 
-    /// The same for a conflict whose values were seen.
+    /// Adds a conflict that `active` resolved from values, if the keyspace has a shadow.
     pub(crate) fn settled_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// The same for an operation that a data type has applied.
+    /// Adds an operation that the data type `active` applied, if the keyspace has a shadow.
     pub(crate) fn operated(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -161,7 +159,7 @@ impl<'a> Gathering<'a> {
 }
 
 impl Trial {
-    /// Of what an owner has kept or a reader was shown, if somebody shall be asked about it too.
+    /// Creates a trial for a merge by a value resolver. Returns `None` if the keyspace has no running shadow.
     #[must_use]
     pub fn by_value(
         shadows: &Shadows,
@@ -176,7 +174,7 @@ impl Trial {
         Some(Self { keyspace, shadow, settled })
     }
 
-    /// How many conflicts there are.
+    /// The number of conflicts in this trial.
     #[must_use]
     pub fn conflicts(&self) -> u64 {
         match &self.settled {
@@ -185,12 +183,12 @@ impl Trial {
         }
     }
 
-    /// Bytes that it holds while it waits, about.
+    /// The approximate memory, in bytes, that the trial holds while it is queued.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
         match &self.settled {
-            // A row of all columns has 45 bytes.
+            // One version takes 45 bytes across all columns.
             Settled::Metadata { keys, conflicts, .. } => {
                 keys.iter().map(of_key).sum::<usize>() + conflicts.nodes.len() * 45
             }
@@ -202,7 +200,7 @@ impl Trial {
         }
     }
 
-    /// The last conflict, as the active resolver has decided it. `None`: a data type was called.
+    /// The last conflict, with the active resolver's verdict. Returns `None` for a trial of a data type.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.settled {
@@ -215,7 +213,7 @@ impl Trial {
         }
     }
 
-    /// Asks the candidate.
+    /// Runs the candidate, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
         let found = match &self.settled {
@@ -276,7 +274,7 @@ const fn verdict_keeps(verdict: Verdict, row: usize) -> bool {
     }
 }
 
-/// The values that a reader gets to see.
+/// The values that a client would read after this merge.
 fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
     match merged {
         Merged::Value(value) => alloc::vec![value],
@@ -288,7 +286,8 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 }
 
 impl Sample {
-    /// `kept`: whether the resolver and the candidate keep a row of the conflict.
+    /// Builds a sample of one conflict. For a row, `kept` returns whether the active resolver and the candidate keep
+    /// it.
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
@@ -318,9 +317,9 @@ impl Sample {
         Self { active: value(active), candidate: value(candidate), ..sample }
     }
 
-    /// One without versions.
+    /// A sample that has only its key.
     fn of(key: &Key) -> Self {
-        // A piece of a message would keep all of it.
+        // Copy the key, because a slice would keep the whole message buffer alive.
         let copied = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let (partition_key, sort_key) = (copied(&key.partition_key), copied(&key.sort_key));
         let key = Key { keyspace: key.keyspace, partition_key, sort_key };
@@ -334,38 +333,37 @@ impl SampleValue {
     }
 }
 
-/// What came of all trials of this process, by keyspace.
+/// The results of all trials since this process started, by keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct Book(BTreeMap<KeyspaceId, Page>);
 
-/// What is known of a candidate beside the resolver of one keyspace.
+/// The accumulated results of one keyspace's trials.
 #[derive(Clone, Debug)]
 pub struct Page {
-    /// Who is compared with whom.
+    /// The active plugin and the candidate.
     pub shadow: Shadow,
-    /// How often.
     pub figures: Figures,
-    /// Why it failed the last time it did.
+    /// The candidate's most recent error.
     pub failure: Option<String>,
-    /// Where they differ, the newest last.
+    /// Conflicts that the two plugins resolved differently, oldest first.
     pub samples: VecDeque<Sample>,
 }
 
-/// Conflicts.
+/// Counts the conflicts of a keyspace's trials by result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// The candidate was asked about these.
+    /// Conflicts that the candidate received.
     pub conflicts: u64,
-    /// It settles these otherwise.
+    /// Conflicts that the candidate resolved differently.
     pub differs: u64,
-    /// It had no answer to these, or was asked together with one to which it had none.
+    /// Conflicts in calls in which the candidate failed.
     pub failures: u64,
-    /// It was not asked about these: too many waited, it had just failed, or its code is not here.
+    /// Conflicts that were skipped because the queue was full, the candidate had just failed, or this node lacks the
+    /// plugin.
     pub dropped: u64,
 }
 
 impl Page {
-    /// An empty one.
     #[must_use]
     pub fn new(shadow: Shadow) -> Self {
         Self { shadow, figures: Figures::default(), failure: None, samples: VecDeque::new() }
@@ -373,7 +371,8 @@ impl Page {
 }
 
 impl Book {
-    /// Begins a page for each pair of a resolver and a candidate that is new, and tears out those that are no more.
+    /// Starts a report for each new pair of active plugin and candidate, and deletes the reports of pairs that have
+    /// ended.
     pub fn turn(&mut self, shadows: &Shadows) {
         self.0.retain(|keyspace, page| shadows.get(keyspace).is_some_and(|shadow| page.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
@@ -381,7 +380,7 @@ impl Book {
         }
     }
 
-    /// Writes down what came of a trial, unless its page is gone.
+    /// Adds the result of a trial to its keyspace's report. Ignores the result if the shadow has changed or ended.
     pub fn note(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
         let Some(page) = self.page(trial) else { return };
         page.figures.conflicts += findings.conflicts;
@@ -396,20 +395,18 @@ impl Book {
         self.bound();
     }
 
-    /// Nobody had time for a trial.
+    /// Counts a trial that was dropped without running the candidate.
     pub fn pass_over(&mut self, trial: &Trial) {
         if let Some(page) = self.page(trial) {
             page.figures.dropped += trial.conflicts();
         }
     }
 
-    /// Of one keyspace.
     #[must_use]
     pub fn of(&self, keyspace: KeyspaceId) -> Option<&Page> {
         self.0.get(&keyspace)
     }
 
-    /// All of them.
     pub fn pages(&self) -> impl Iterator<Item = (KeyspaceId, &Page)> {
         self.0.iter().map(|(keyspace, page)| (*keyspace, page))
     }
@@ -418,7 +415,8 @@ impl Book {
         self.0.get_mut(&trial.keyspace).filter(|page| page.shadow.is_like(&trial.shadow))
     }
 
-    /// Whoever has most gives first, so that a keyspace where all differs does not push out the others.
+    /// Evicts samples from the keyspace that has the most, so that one keyspace can't displace the samples of the
+    /// others.
     fn bound(&mut self) {
         while self.0.values().map(|page| page.samples.len()).sum::<usize>() > SAMPLES_OF_ALL_MAX {
             let Some(page) = self.0.values_mut().max_by_key(|page| page.samples.len()) else { return };

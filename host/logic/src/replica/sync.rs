@@ -1,28 +1,29 @@
 //! Anti-entropy: two owners of a partition find every difference between them and repair it.
 //!
-//! One owner asks, the other one answers and keeps nothing between two questions but the records that it is just
-//! writing. A [`Session`] is the asker's side for one [`Range`], a pure state machine:
+//! The *initiator* sends requests. Its *peer* keeps no state between requests, except for the records that it is
+//! writing. A [`Session`] is the initiator's state machine for one [`Range`], and does no I/O:
 //!
-//! 1. *Root.* Equal: done, with one small message each way and no record read. Otherwise the answer brings the sums of
-//!    all buckets (8 KiB).
-//! 2. *Sketches.* For buckets that differ, the asker reads its records there and sends sums of slices of about
-//!    [`SLICE_KEYS`] keys; the answer lists 8 bytes per key of the slices that differ.
-//! 3. *Mend.* The asker sends the records that are not listed and asks for those that only the list has. The other one
-//!    merges what it got, and answers with what the asker lacks: what was asked for, and records that became something
-//!    else than what was sent. So a difference is mended in three round trips, and a record travels twice only where
-//!    both sides had something to add. What does not fit into one message follows in others, each of which goes on
-//!    where the last one stopped: first what the asker lacks, then what the other one does.
+//! 1. *Root.* If the root digests are equal, the session ends after one small message each way, and no record is read.
+//!    Otherwise the peer returns the digests of all buckets (8 KiB).
+//! 2. *Sketches.* The initiator reads the buckets that differ, and sends the digests of slices of about [`SLICE_KEYS`]
+//!    keys. For the slices that differ, the peer lists an 8-byte fingerprint of each record.
+//! 3. *Repair.* The initiator sends its records that are not listed, and requests the listed records that it lacks. The
+//!    peer merges what it receives. It returns the requested records, and those that differ from the received ones
+//!    after the merge.
 //!
-//! Buckets of which one side holds nothing need no sketch: their records are sent as they lie, page by page, many
-//! buckets to a page. A replica that lost everything, or a new one, gets it all that way.
+//! So a difference is repaired in three round trips. A record is sent twice only if both owners had something to add.
+//! If the records exceed one message, further messages resume where the last one stopped. The initiator first fetches
+//! what it lacks, then sends what the peer lacks.
 //!
-//! Live writes change records meanwhile. Nothing here depends on their staying: a print that is gone is not sent, a
-//! record that came is merged like any other. Whatever is not equal afterwards is found by the next session, and
-//! each session ends after [`crate::model::limits::Limits::sync_steps_max`] questions.
+//! A bucket that is empty on one side needs no sketch. Its records are transferred in bulk, many buckets to a page.
+//! This is how a new or wiped replica is filled.
 //!
-//! Whoever owns nothing of a partition any more hands over what it has, and takes nothing: see [`Session::giving`]. Its
-//! records may differ for good from newer ones of the other owner. So it never looks twice at the same: each step goes
-//! on behind the last one, and there is no bound on their number.
+//! Clients may write during a session. A requested record that has changed is not sent, and a received record is merged
+//! like any write. The next session finds the remaining differences. A session ends after at most
+//! [`crate::model::limits::Limits::sync_steps_max`] requests.
+//!
+//! A former owner hands a partition over with a [`Session::push_only`] session. Its outdated records may never equal
+//! those of the peer. So such a session only moves forward through the keys, and has no limit on its requests.
 
 #[cfg(test)]
 mod tests;
@@ -38,16 +39,16 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a session wants next.
+/// The next action that the caller must perform for a [`Session`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Turn {
-    /// Ask the other owner: then [`Session::answered`].
+    /// Send this request to the peer, then call [`Session::answered`].
     Ask(SyncAsk),
-    /// Read: then [`Session::found`].
+    /// Read from the local store, then call [`Session::found`].
     Work(Work),
-    /// Merge these into our own records: then [`Session::absorbed`].
+    /// Merge these records into the local store, then call [`Session::merged`].
     Absorb(Vec<(Key, Record)>),
-    /// Nothing more.
+    /// The session has ended.
     Done(End),
 }
 
@@ -56,25 +57,25 @@ pub enum Turn {
 pub enum End {
     /// There was no difference.
     Clean,
-    /// Every difference that it saw was sent and taken.
+    /// The session repaired every difference that it found.
     Mended,
-    /// Our own disk did not take some of a partition that moves, or anything, again and again. Of one that is handed
-    /// over, the other owner did not take some.
+    /// Some records were not stored. Either the receiver of a moving partition refused some, or the local disk
+    /// repeatedly refused all.
     Partial,
-    /// It took as many steps as it may: the next one goes on.
+    /// The session reached its limit on requests. The next session repairs the rest.
     Cut,
-    /// The other owner settles siblings with other code: an operator must look.
+    /// The peer resolves conflicts with different plugins. An operator must intervene.
     PluginDrift,
-    /// The other owner can't now.
+    /// The peer refused a request.
     Refused(SyncRefused),
-    /// Our own store can't read, or our sums can't be told apart: see [`SyncRefused::Unready`].
+    /// The local store failed to read, or has records of a later epoch, so that the range has no digests.
     Unready,
-    /// An answer made no sense.
+    /// An answer did not match its request.
     Nonsense,
 }
 
 impl End {
-    /// Whether the same comparison may end well a little later.
+    /// Whether a retry of the comparison may succeed soon.
     #[must_use]
     pub const fn passes(self) -> bool {
         let refused =
@@ -83,12 +84,12 @@ impl End {
     }
 }
 
-/// What a session did.
+/// Counters of one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Tally {
-    /// Questions: round trips.
+    /// The number of round trips.
     pub steps: u32,
-    /// Bytes both ways, about.
+    /// The approximate number of bytes sent and received.
     pub bytes: u64,
     /// Records sent.
     pub sent: u64,
@@ -98,45 +99,46 @@ pub struct Tally {
     pub buckets: u32,
 }
 
-/// One comparison with another owner, as the asker sees it.
+/// The initiator's state in one anti-entropy session with another owner, the peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Session {
     range: Range,
     code: u64,
     nonce: u64,
     steps_max: u32,
-    /// What lies here, while the root is compared.
+    /// The local digests, kept until the peer has answered the root request.
     mine: Sums,
-    /// Buckets that differ and that both of us have something in.
+    /// Buckets to compare by sketches: they differ, and both owners have records in them.
     plan: VecDeque<u16>,
-    /// Buckets that only one of us has something in, and the key after which the first one goes on.
+    /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
-    /// The buckets of this page of the plan.
+    /// The buckets from `plan` that are being sketched.
     page: Vec<u16>,
-    /// What the other owner lists of them and may lack more of, and the engine key up to which it got what it lacks.
+    /// The peer's fingerprints for the buckets in which it may still lack records.
     lists: Vec<List>,
-    /// See [`Session::lists`].
+    /// The engine key up to which the peer was sent what it lacks in `lists`. `None` until `wants` has been derived
+    /// from `lists`.
     given: Option<Bytes>,
-    /// What it has of them and we lack, and the engine key up to which we got that.
+    /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
-    /// See [`Session::wants`].
+    /// The engine key up to which this node has received the records in `wants`.
     got: Bytes,
-    /// There was no room for all that became something else than what was sent.
+    /// Whether an answer was too small for all records that changed when the peer merged them.
     cut: bool,
-    /// How often buckets were looked at once more, because something in them was replaced meanwhile.
+    /// For each bucket, how often it was compared again because a wanted record changed during the session.
     replaced: BTreeMap<u16, u8>,
-    /// Of the cluster: what places a key.
+    /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
     partition_bits: u8,
     tally: Tally,
-    /// Nothing is taken from the other owner, only given.
+    /// Whether this session only sends records, and merges none from the peer.
     gives: bool,
-    /// Versions that the other owner did not take.
+    /// The number of versions that the peer did not store.
     missed: usize,
-    /// Versions that this node's disk did not take.
+    /// The number of versions that the local disk did not store.
     refused: usize,
-    /// Versions of the last answer, and answers in a row of which the disk took none.
+    /// The number of versions in the peer's last answer.
     offered: usize,
-    /// See [`Session::offered`].
+    /// The number of consecutive answers of which the local disk stored nothing.
     in_vain: u32,
 }
 
@@ -146,13 +148,14 @@ enum Way {
     Pull,
 }
 
-/// See [`Session::bulk`]. What is pushed goes first.
+/// The queues of buckets that are transferred whole, without sketches. All pushes precede the pulls.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
-    /// In order.
+    /// Buckets to send, in ascending order.
     push: VecDeque<u16>,
-    /// In order.
+    /// Buckets to fetch, in ascending order.
     pull: VecDeque<u16>,
+    /// The engine key after which the transfer of the first bucket resumes.
     after: Bytes,
 }
 
@@ -164,7 +167,8 @@ impl Bulk {
         (!buckets.is_empty()).then_some((way, buckets))
     }
 
-    /// The page was that of `way`. It goes on after `next`, or is done.
+    /// Removes the buckets that a page has completed from the queue of `way`. If `more` is set, the transfer resumes
+    /// after `next`.
     fn turn(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
@@ -175,17 +179,18 @@ impl Bulk {
     }
 }
 
-/// Buckets that one page tries, of sketches or of records: as many as fit in it.
+/// The maximum number of buckets in one page of sketches or records. The size limit may end the page earlier.
 const PAGE_BUCKETS: usize = 64;
-/// Prints of wanted records that one question carries, about: no more than records fit into the answer.
+/// The approximate maximum of fingerprints in one request. More records would not fit into the answer.
 const WANTS_MAX: usize = 4_096;
-/// So often a bucket is compared before all of it is fetched.
+/// A bucket that keeps changing is compared this many times, and then fetched whole.
 const LOOKS_MAX: u8 = 4;
-/// After so many answers of which our disk took nothing, it will not take the next one.
+/// The session gives up after this many consecutive answers of which the local disk stored nothing.
 const IN_VAIN_MAX: u32 = 16;
 
 impl Session {
-    /// A comparison of `range`. `code` is the hash of the resolvers of its keyspaces, `nonce` a random number.
+    /// Starts a comparison of `range`. `plugin_hash` is a hash of the resolvers of its keyspaces, and `nonce` is
+    /// random.
     #[must_use]
     pub fn new(range: Range, code: u64, nonce: u64, steps_max: u32, partition_bits: u8) -> (Self, Turn) {
         let session = Self {
@@ -214,25 +219,23 @@ impl Session {
         (session, Turn::Work(Work::Sums(range)))
     }
 
-    /// The same of somebody who owns nothing of it any more: it hands over what it has, and takes nothing.
+    /// Turns the session into a handover by a former owner, which sends its records and merges none.
     #[must_use]
     pub fn giving(self) -> Self {
         Self { gives: true, ..self }
     }
 
-    /// What it compares.
     #[must_use]
     pub fn range(&self) -> Range {
         self.range
     }
 
-    /// Whether this node's disk took all that it was given.
+    /// Whether the local disk stored every version that the peer sent.
     #[must_use]
     pub fn is_taken(&self) -> bool {
         self.refused == 0
     }
 
-    /// What it did so far.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally
@@ -248,13 +251,13 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // Whoever fetches a partition has what the owners before it refuse: their disks may be full, and wait for
-            // that.
+            // For a fetch, only local refusals count. The previous owners may refuse records because their disks stay
+            // full until the move completes.
             let lacking = if self.gives { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return Turn::Done(if partial { End::Partial } else { End::Mended });
         }
-        // A page of the plan is two questions.
+        // A page of `plan` takes two requests: sketches and repair.
         if !self.gives && self.tally.steps + 2 > self.steps_max {
             return Turn::Done(End::Cut);
         }
@@ -277,7 +280,7 @@ impl Session {
         }
     }
 
-    /// [`Turn::Work`] is done.
+    /// Continues the session with the result of [`SyncAction::Work`].
     pub fn found(&mut self, found: Found) -> Turn {
         let Self { range, nonce, code, .. } = *self;
         match found {
@@ -287,7 +290,7 @@ impl Session {
                 self.ask(SyncAsk::Root { range, code, root })
             }
             Found::Sketches(sketches) => {
-                // What did not fit comes first on the next page.
+                // Buckets whose sketches did not fit go first on the next page.
                 for bucket in self.page.iter().skip(sketches.len().max(1)).rev() {
                     self.plan.push_front(*bucket);
                 }
@@ -313,7 +316,7 @@ impl Session {
         }
     }
 
-    /// The other owner answered the last question, `asked`.
+    /// Continues the session with the peer's answer to `asked`, the last request.
     pub fn answered(&mut self, asked: &SyncAsk, answer: SyncAnswer) -> Turn {
         self.tally.bytes += answer.bytes() as u64;
         match (asked, answer) {
@@ -325,7 +328,7 @@ impl Session {
                 self.next()
             }
             (SyncAsk::Sketches { sketches, .. }, SyncAnswer::Lists { lists, covered }) => {
-                // Of what was asked, in that order, and nothing twice.
+                // The lists must match the requested sketches, in order and without duplicates.
                 let mut asked = sketches.iter();
                 if !lists.iter().all(|list| asked.any(|s| s.bucket == list.bucket && s.bits == list.bits)) {
                     return Turn::Done(End::Nonsense);
@@ -369,8 +372,9 @@ impl Session {
         self.mine = Vec::new();
     }
 
-    /// What the other owner holds of buckets that we hand over. Of the first one it listed as much as it can: when that
-    /// is not all, everything that we have of it goes there. Others are asked for again, and then one of them is first.
+    /// Plans a handover from the peer's lists. If the first list is truncated, a retry would not list more, so its
+    /// bucket is pushed whole. Buckets of other truncated lists are requested again, until each is complete or comes
+    /// first.
     fn hand_over(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -381,7 +385,7 @@ impl Session {
         (self.lists, self.given) = (lists, Some(Bytes::new()));
     }
 
-    /// Of what those lists lack, everything up to the engine key `next` is on its way.
+    /// Drops the completed lists, after this node has read the records that the peer lacks up to the engine key `next`.
     fn hand_on(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -389,7 +393,7 @@ impl Session {
         self.given = Some(next);
     }
 
-    /// Sends records, and asks for as much of what we lack as may fit into the answer.
+    /// Sends `records` to the peer, and requests as many missing records as may fit into the answer.
     fn mend(&mut self, records: Vec<(Key, Record)>) -> Turn {
         let Self { range, nonce, .. } = *self;
         self.tally.sent += records.len() as u64;
@@ -404,7 +408,8 @@ impl Session {
         self.ask(SyncAsk::Mend { range, nonce, records, wants, after: self.got.clone() })
     }
 
-    /// Of the first `asked` buckets in which we lack something, everything up to the engine key `next` has come.
+    /// Removes the received records from the first `asked` entries of `wants`. The peer has answered up to the engine
+    /// key `next`.
     fn got(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -418,8 +423,8 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // Something was replaced since it was listed, by others or by what we sent. Whoever must have all of it asks
-        // again for what there is now.
+        // A record that did not arrive has changed since it was listed, through a client's write or this session's
+        // repair. A move needs every record, and a truncated answer omitted some, so both compare the bucket again.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.cut {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -429,8 +434,8 @@ impl Session {
         self.got = if more { next } else { Bytes::new() };
     }
 
-    /// Compares a bucket once more. A key that is written all the time is never there as it was listed, so after some
-    /// times everything in the bucket is fetched, whatever it is by then.
+    /// Queues a bucket for another comparison. A hot key changes before every fetch, so after [`ATTEMPTS_MAX`] attempts
+    /// the whole bucket is fetched instead.
     fn look_again(&mut self, bucket: u16) {
         let times = self.replaced.entry(bucket).or_default();
         *times += 1;
@@ -452,7 +457,8 @@ impl Session {
         Turn::Absorb(records)
     }
 
-    /// [`Turn::Absorb`] is done, but for so many versions: what failed is found by the next session.
+    /// Continues the session after [`SyncAction::Merge`]. `missed` is the number of versions that were not stored; the
+    /// next session finds them again.
     pub fn absorbed(&mut self, missed: usize) -> Turn {
         self.refused += missed;
         self.in_vain = if missed < self.offered { 0 } else { self.in_vain + u32::from(missed > 0) };
@@ -463,7 +469,7 @@ impl Session {
     }
 }
 
-/// These buckets are compared once more.
+/// Appends the buckets to `plan`, unless they are already queued.
 fn again(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
     for bucket in buckets {
         if !plan.contains(&bucket) {

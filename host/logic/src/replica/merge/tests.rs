@@ -12,7 +12,7 @@ use crate::port::StoreError;
 use crate::testing::{ALONE, Disk, FIRST, FIRST_CODE, Rules, formed, job, key, version};
 use proptest::prelude::*;
 
-/// Absorbs the jobs as one group.
+/// Merges the jobs as one group commit.
 fn absorbed(disk: &Disk, rules: Rules, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, Figures) {
     absorb(disk.ports(&rules), jobs)
 }
@@ -21,7 +21,7 @@ fn put(name: &str, node: u64, written: u64) -> WriteJob {
     job(&key(name), version(node, written, Hlc(written), Some(&format!("{node} at {written}"))))
 }
 
-/// A write that repair or a hint brings.
+/// Marks a write as coming from a repair or a hint, not from a client.
 fn old(job: WriteJob) -> WriteJob {
     WriteJob { fresh: false, ..job }
 }
@@ -31,7 +31,6 @@ fn settled(disk: &Disk, name: &str) -> Vec<Version> {
 }
 
 proptest! {
-    /// Whatever the order, the grouping and the repetitions, owners end with the same record.
     #[test]
     fn the_record_does_not_depend_on_order_grouping_or_repetition(
         writes in prop::collection::vec((1u64..4, 1u64..6), 1..8),
@@ -52,7 +51,7 @@ proptest! {
 }
 
 #[test]
-fn a_group_is_one_commit_and_one_call_and_settles_each_key() {
+fn a_group_resolves_all_its_keys_in_one_commit() {
     let disk = Disk::default();
     let jobs = [put("a", 1, 10), put("b", 1, 10), put("a", 2, 11), put("b", 2, 12)];
     let (outcomes, figures) = absorbed(&disk, Rules::Work, &jobs);
@@ -65,7 +64,7 @@ fn a_group_is_one_commit_and_one_call_and_settles_each_key() {
 }
 
 #[test]
-fn a_group_in_which_the_resolver_changes_goes_by_the_new_one() {
+fn if_the_resolver_changes_within_a_group_the_new_one_applies() {
     let disk = Disk::default();
     let (first, mut second) = (put("k", 1, 10), put("k", 2, 11));
     second.policy.resolver = FIRST_CODE;
@@ -74,7 +73,7 @@ fn a_group_in_which_the_resolver_changes_goes_by_the_new_one() {
 }
 
 #[test]
-fn a_fresh_write_below_what_is_there_is_told_the_stamp_and_writes_nothing() {
+fn a_client_write_with_a_stale_timestamp_is_rejected() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("k", 1, 10)]);
     for written in [9, 10] {
@@ -82,14 +81,14 @@ fn a_fresh_write_below_what_is_there_is_told_the_stamp_and_writes_nothing() {
         assert_eq!(outcomes, [WriteOutcome::StaleStamp { latest: Hlc(10) }]);
         assert_eq!(figures.written, 0);
     }
-    // Within a group as well: the second is below the first.
+    // The check also applies within a group: the second write is older than the first.
     let (outcomes, _) = absorbed(&disk, Rules::Work, &[put("k", 2, 20), put("k", 1, 15)]);
     assert_eq!(outcomes, [WriteOutcome::Held, WriteOutcome::StaleStamp { latest: Hlc(20) }]);
     assert_eq!(settled(&disk, "k").len(), 1);
 }
 
 #[test]
-fn an_older_write_that_is_not_fresh_is_held_by_what_superseded_it() {
+fn an_outdated_repair_is_acknowledged_without_a_write() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("k", 1, 10)]);
     let (outcomes, figures) = absorbed(&disk, Rules::Work, &[old(put("k", 2, 5))]);
@@ -98,7 +97,7 @@ fn an_older_write_that_is_not_fresh_is_held_by_what_superseded_it() {
 }
 
 #[test]
-fn a_repeated_write_is_held_and_changes_nothing() {
+fn a_duplicate_write_is_acknowledged_and_changes_nothing() {
     let disk = Disk::default();
     let once = put("k", 1, 10);
     let (outcomes, figures) = absorbed(&disk, Rules::Work, &[once.clone(), once.clone()]);
@@ -108,12 +107,12 @@ fn a_repeated_write_is_held_and_changes_nothing() {
 }
 
 #[test]
-fn an_ack_of_what_is_there_already_is_as_durable_as_asked() {
+fn a_duplicate_write_is_made_as_durable_as_requested() {
     let disk = Disk::default();
     let weak = |job| WriteJob { durability: Durability::Os, ..job };
     absorbed(&disk, Rules::Work, &[weak(put("k", 1, 10))]);
     assert_eq!(disk.synced_record(&key("k")), Record::default());
-    // The same write again, and one that it superseded, both with `sync`: neither needs a write, both an fsync.
+    // With `sync`, a duplicate and an outdated write each need an fsync, although they write nothing.
     for job in [put("k", 1, 10), old(put("k", 2, 5))] {
         let disk = Disk::default();
         absorbed(&disk, Rules::Work, &[weak(put("k", 1, 10))]);
@@ -122,7 +121,7 @@ fn an_ack_of_what_is_there_already_is_as_durable_as_asked() {
         disk.lose_power();
         assert_eq!(settled(&disk, "k")[0].written, Hlc(10));
     }
-    // With `os` it needs neither.
+    // With `os`, a duplicate needs neither a write nor an fsync.
     absorbed(&disk, Rules::Work, &[weak(put("k", 1, 10))]);
     assert_eq!((disk.stats().batches, disk.stats().fsyncs), (1, 0));
 }
@@ -141,7 +140,7 @@ fn one_job_that_asks_for_sync_syncs_the_group() {
 fn a_full_disk_refuses_the_whole_group_and_writes_nothing() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("a", 1, 10)]);
-    disk.fail(Some(StoreError::Full("no room".into())));
+    disk.fail(Some(StoreError::Full("no space".into())));
     let (outcomes, _) = absorbed(&disk, Rules::Work, &[put("a", 2, 11), put("b", 1, 10), put("a", 2, 9)]);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     assert_eq!(outcomes, [full.clone(), full, WriteOutcome::StaleStamp { latest: Hlc(11) }]);
@@ -151,7 +150,7 @@ fn a_full_disk_refuses_the_whole_group_and_writes_nothing() {
 }
 
 #[test]
-fn what_has_room_does_not_wait_for_what_has_none() {
+fn on_a_full_disk_the_writes_that_fit_still_succeed() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("a", 1, 10), put("b", 1, 10)]);
     disk.take_no_new_keys();
@@ -159,7 +158,7 @@ fn what_has_room_does_not_wait_for_what_has_none() {
     let jobs = [put("a", 1, 11), put("new", 1, 11), put("b", 1, 12), put("a", 1, 13)];
     let jobs = jobs.map(|job| WriteJob { durability: Durability::Sync, ..job });
     let (outcomes, figures) = absorbed(&disk, Rules::Work, &jobs);
-    assert_eq!(disk.stats().fsyncs, fsyncs + 1, "one for all");
+    assert_eq!(disk.stats().fsyncs, fsyncs + 1, "one fsync for all jobs");
     disk.lose_power();
     let (held, full) = (WriteOutcome::Held, WriteOutcome::Refused(Refused::DiskFull));
     assert_eq!(outcomes, [held.clone(), full, held.clone(), held]);
@@ -168,7 +167,7 @@ fn what_has_room_does_not_wait_for_what_has_none() {
 }
 
 #[test]
-fn damage_is_refused_on_the_way_in_and_on_the_disk() {
+fn damaged_versions_and_writes_to_damaged_records_are_refused() {
     let disk = Disk::default();
     let mut damaged = put("k", 1, 10);
     damaged.version.digest ^= 1;
@@ -178,11 +177,11 @@ fn damage_is_refused_on_the_way_in_and_on_the_disk() {
     disk.restart();
     let (outcomes, figures) = absorbed(&disk, Rules::Work, &[put("k", 1, 12), put("other", 1, 1)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::DamagedRecord), WriteOutcome::Held]);
-    assert_eq!(figures.written, 1, "a damaged record is not replaced by what one write knows");
+    assert_eq!(figures.written, 1, "a write does not overwrite a damaged record");
 }
 
 #[test]
-fn what_nobody_else_holds_is_replaced_by_what_a_client_writes() {
+fn a_client_write_replaces_a_damaged_record_that_has_no_other_replica() {
     let disk = Disk::default();
     let alone = |mut job: WriteJob| {
         job.key.keyspace = ALONE;
@@ -199,7 +198,7 @@ fn what_nobody_else_holds_is_replaced_by_what_a_client_writes() {
 }
 
 #[test]
-fn a_namesake_is_replaced_only_where_the_record_is_known_to_be_wrong() {
+fn a_version_with_the_same_dot_is_overwritten_only_if_known_corrupt() {
     let disk = Disk::default();
     let right = put("k", 1, 10);
     let wrong = job(&key("k"), Version { dot: right.version.dot, ..put("k", 1, 11).version });
@@ -222,7 +221,7 @@ fn a_namesake_is_replaced_only_where_the_record_is_known_to_be_wrong() {
 }
 
 #[test]
-fn a_failing_resolver_keeps_every_version_until_a_working_one_settles_them() {
+fn all_siblings_are_kept_until_the_resolver_works_again() {
     for broken in [Rules::Fail, Rules::Nonsense, Rules::Short] {
         let disk = Disk::default();
         absorbed(&disk, broken, &[put("k", 1, 10)]);
@@ -236,7 +235,7 @@ fn a_failing_resolver_keeps_every_version_until_a_working_one_settles_them() {
 }
 
 #[test]
-fn unsettled_siblings_are_bounded() {
+fn unresolved_siblings_are_bounded() {
     let disk = Disk::default();
     for i in 1..=SIBLINGS_MAX as u64 {
         assert_eq!(absorbed(&disk, Rules::Fail, &[put("k", 1, i)]).0, [WriteOutcome::Held]);
@@ -244,25 +243,25 @@ fn unsettled_siblings_are_bounded() {
     let next = put("k", 1, 1_000);
     let (outcomes, _) = absorbed(&disk, Rules::Fail, &[next.clone(), put("other", 1, 1)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::TooManySiblings), WriteOutcome::Held]);
-    assert_eq!(settled(&disk, "k").len(), SIBLINGS_MAX, "and none of those was lost");
+    assert_eq!(settled(&disk, "k").len(), SIBLINGS_MAX, "no sibling was lost");
     assert_eq!(absorbed(&disk, Rules::Work, &[next]).0, [WriteOutcome::Held]);
     assert_eq!(settled(&disk, "k").len(), 1);
 }
 
 #[test]
-fn large_siblings_are_fewer() {
+fn the_total_size_of_siblings_is_bounded() {
     let disk = Disk::default();
     let value = "x".repeat(SIBLING_BYTES_MAX / 3);
     let large = |i| job(&key("k"), version(1, i, Hlc(i), Some(&value)));
     let outcomes: Vec<_> = (1..=4).map(|i| absorbed(&disk, Rules::Fail, &[large(i)]).0.remove(0)).collect();
     assert_eq!(outcomes[..3], [const { WriteOutcome::Held }; 3]);
     assert_eq!(outcomes[3], WriteOutcome::Refused(Refused::TooManySiblings));
-    assert_eq!(absorbed(&disk, Rules::Fail, &[old(large(4))]).0, [WriteOutcome::Held], "what other owners hold");
+    assert_eq!(absorbed(&disk, Rules::Fail, &[old(large(4))]).0, [WriteOutcome::Held], "repairs are exempt");
 }
 
-/// Two owners may hold more siblings together than each of them: they must be able to become equal.
+/// Two owners may exceed the sibling limit together, and must still converge.
 #[test]
-fn siblings_of_other_owners_are_taken_beyond_the_bound() {
+fn siblings_from_other_owners_may_exceed_the_limit() {
     let disk = Disk::default();
     let theirs: Vec<WriteJob> = (1..=SIBLINGS_MAX as u64 + 9).map(|i| old(put("k", 1, i))).collect();
     let (outcomes, _) = absorbed(&disk, Rules::Fail, &theirs);
@@ -273,7 +272,7 @@ fn siblings_of_other_owners_are_taken_beyond_the_bound() {
 }
 
 #[test]
-fn each_keyspace_is_settled_by_its_own_code() {
+fn each_keyspace_uses_its_own_resolver() {
     let disk = Disk::default();
     let code = formed(1, (1, 1, 1)).keyspaces[&FIRST].resolver_hash;
     let first = |mut job: WriteJob| {
@@ -288,7 +287,7 @@ fn each_keyspace_is_settled_by_its_own_code() {
 }
 
 #[test]
-fn a_fresh_write_is_told_the_stamp_although_a_late_copy_of_it_came_first() {
+fn a_stale_timestamp_is_reported_even_if_a_copy_of_the_write_came_first() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("k", 1, 20)]);
     let late = put("k", 2, 10);
@@ -297,7 +296,7 @@ fn a_fresh_write_is_told_the_stamp_although_a_late_copy_of_it_came_first() {
 }
 
 #[test]
-fn at_equal_clocks_a_delete_wins() {
+fn a_delete_wins_at_equal_timestamps() {
     let disk = Disk::default();
     let delete = job(&key("k"), version(1, 1, Hlc(10), None));
     absorbed(&disk, Rules::Work, &[old(put("k", 2, 10)), old(delete)]);
@@ -305,7 +304,7 @@ fn at_equal_clocks_a_delete_wins() {
 }
 
 #[test]
-fn without_room_for_the_resolver_a_write_over_another_one_is_refused_as_busy() {
+fn a_conflicting_write_is_refused_as_busy_without_resolver_capacity() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[put("k", 1, 10)]);
     let jobs = [put("k", 2, 20), put("other", 1, 10)];

@@ -1,4 +1,4 @@
-//! Operations on data types, done where the record lies.
+//! Applies operations on data types (CRDTs) to the local record.
 
 use super::{Ports, Slot};
 use crate::index::digest;
@@ -14,11 +14,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Slot {
-    /// Does an operation on all that this owner, and the owners that its coordinator read, know of the key: their
-    /// states are joined, the operation changes the join, and one version takes the place of them all. If the data type
-    /// fails, everything stays as it is.
+    /// Joins the local states with the states that the coordinator read, and applies the operation to the result. One
+    /// new version supersedes all of these states. If the plugin fails, the record is unchanged.
     ///
-    /// An operation that this replica has a receipt of is not applied again: see [`Deed::Again`].
+    /// If this replica has a receipt for the operation, the joined state is written without applying the operation
+    /// again.
     pub(super) fn apply(
         &mut self,
         i: usize,
@@ -32,7 +32,7 @@ impl Slot {
             return WriteOutcome::Recalled(None);
         }
         if self.failed.is_some() {
-            // Whatever is said here, the refusal takes its place.
+            // `merge_group` replaces this outcome with the slot's refusal.
             self.jobs.push(i);
             return WriteOutcome::Held;
         }
@@ -57,7 +57,7 @@ impl Slot {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let made = match &apply.deed {
-            // The record was dropped or lost since.
+            // A receipt exists, but the record that contained the operation was dropped or lost.
             Deed::Operate(_) if known.is_some_and(|known| !past.covers(known.dot)) => {
                 return WriteOutcome::Refused(Refused::Store);
             }
@@ -71,7 +71,7 @@ impl Slot {
                 }
                 made
             }
-            // It was done here, and is no longer: only our own disk can have lost it.
+            // This node applied the operation, but the record lacks it. So the local disk has lost data.
             Deed::Again(dot) if !past.covers(*dot) || states.is_empty() => {
                 return WriteOutcome::Refused(Refused::DamagedRecord);
             }
@@ -116,7 +116,7 @@ impl Slot {
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
     }
 
-    /// Says that this replica holds the operation. The record goes with the answer.
+    /// Answers a deduplication query for an operation that this replica has stored. The answer includes the record.
     fn recall(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
         match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
             Ok(versions) => {
@@ -128,8 +128,10 @@ impl Slot {
         }
     }
 
-    /// The states that nobody knows to be superseded: the rule by which two records merge, for one that came as its
-    /// versions and all that its reader has seen, themselves among it.
+    /// Returns the states that are superseded neither locally nor in the coordinator's read.
+    ///
+    /// This is the usual merge of two records, except that the read's causal context also covers the versions in
+    /// `seen`.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let ours = held.iter().filter(|v| !job.past.covers(v.dot) || has(seen, v.dot));

@@ -1,8 +1,8 @@
-//! Conflicts that a resolver settles by looking at values.
+//! Resolves conflicts on write with a value resolver.
 //!
-//! No dot is past here, and what was merged may come back: with a hint, a repair, or an owner that has not heard of the
-//! rest. It meets what it is a part of then, and the resolver is asked once more. That this changes nothing, and that
-//! it does not show what met first, are the laws by which a resolver is taken.
+//! The inputs of a merge are not marked as superseded. So a hint, a repair or a lagging owner may deliver an input
+//! again, and the resolver then merges it with the result. This is harmless, because a resolver must be idempotent,
+//! commutative and associative.
 
 use super::{Candidate, Ports, Slot, siblings};
 use crate::index::metadata::Row;
@@ -14,7 +14,8 @@ use crate::replica::shadow::Gathering;
 use alloc::vec::Vec;
 
 impl Slot {
-    /// Leaves what the resolver makes of the versions that met. False where it gave no answer: all of them stay.
+    /// Replaces the candidates with the resolver's result. Returns false if the resolver gave no valid result, so that
+    /// all siblings are kept.
     pub(super) fn settle_by_value(
         &mut self,
         ports: Ports<'_>,
@@ -36,7 +37,7 @@ impl Slot {
         let siblings = siblings(key, &versions);
         let merged = match ports.resolve.merge(resolver, &siblings) {
             Ok(merged) if merged.fits(versions.len()) => merged,
-            // The same write may succeed a moment later.
+            // A retry of the write may succeed.
             Err(ResolveError::NoRoom(_)) => {
                 self.failed = Some(Refused::Busy);
                 return true;
@@ -51,11 +52,11 @@ impl Slot {
         true
     }
 
-    /// Puts these in the place of all that is here.
+    /// Replaces all candidates with `versions`.
     fn leave(&mut self, versions: Vec<Version>) {
         let candidate = |version| Candidate { row: Row::of(&version), fresh: Some(version) };
         self.candidates = versions.into_iter().map(candidate).collect();
-        // What came may have left everything as it was.
+        // The result may equal the stored record, which then needs no write.
         self.changed = !self.candidates.iter().map(|candidate| &candidate.row).eq(&self.before);
     }
 }

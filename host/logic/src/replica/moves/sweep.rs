@@ -1,7 +1,7 @@
-//! Removes what is left of dropped keyspaces.
+//! Deletes the records of dropped keyspaces.
 //!
-//! The sums say which partitions have any. They are cleared last, and a node that stops before that goes on when it
-//! starts again.
+//! The digests show which partitions still have such records. A partition's digests are reset last, so an interrupted
+//! sweep resumes after a restart.
 
 use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, without};
 use crate::index::metadata::Outline;
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Places that one part looks up, so that writes need not wait long for it.
+/// The maximum number of seeks in one job, so that the job does not delay writes for long.
 const LOOKS_MAX: usize = 256;
 
 pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<MoveOutcome, StoreError> {
@@ -31,12 +31,12 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = without(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // After this partition comes the next one that has any.
+    // An empty position makes the next job start at the next partition with dropped keyspaces.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
-/// Removes records from `start` to the end of the partition, or as many as one part may. Returns how many, and where to
-/// go on.
+/// Deletes records of dropped keyspaces from `start` to the end of the partition, within the limits of one job. Returns
+/// the number of deleted records, and the key at which to resume.
 fn remove_from(
     ports: Ports<'_>,
     partition: PartitionId,
@@ -88,7 +88,7 @@ mod tests {
     use alloc::collections::BTreeMap;
     use alloc::format;
 
-    /// Records of each keyspace.
+    /// Counts the records of each keyspace.
     fn records(disk: &Disk) -> BTreeMap<u32, usize> {
         let mut found = BTreeMap::new();
         disk.scan(Table::Records, &[], None, &mut |key, _| {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_records_of_dropped_keyspaces_go_and_all_of_them() {
+    fn a_sweep_deletes_exactly_the_records_of_dropped_keyspaces() {
         const KEYS: u64 = 3_000;
         let disk = Disk::default();
         let known = |ids: &[u32]| disk.digests(|sums| sums.learn(ids.iter().map(|id| (KeyspaceId(*id), 3))));
@@ -115,7 +115,7 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(absorb(disk.ports(&Rules::Work), &jobs).0.iter().all(|outcome| outcome.is_held()));
         }
-        // The last one is not known yet, and was not dropped.
+        // The last keyspace is unknown too, but its id is not below `next`. So it is new, not dropped.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {
@@ -140,6 +140,6 @@ mod tests {
             ControlFlow::Continue(())
         })
         .unwrap();
-        assert_eq!(notes, 3 * keys / 5, "notes of tombstones go with their records");
+        assert_eq!(notes, 3 * keys / 5, "index entries are deleted with their tombstones");
     }
 }

@@ -1,4 +1,4 @@
-//! A disk that lies is found out, and what it lost is put back.
+//! Tests that scrub detects silent corruption and restores lost records.
 
 use super::*;
 use crate::index::digest::{Age, Range, Sums};
@@ -27,7 +27,7 @@ fn looked(disk: &Disk, partition: PartitionId, bucket: u16) -> Looked {
     }
 }
 
-/// Looks at everything, and checks what is suspect.
+/// Scans all partitions, and checks each suspect bucket.
 fn scrub_all(disk: &Disk) -> Vec<(Place, Checked)> {
     let mut found = Vec::new();
     for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
@@ -62,7 +62,7 @@ fn a_healthy_disk_is_left_alone() {
 }
 
 #[test]
-fn looks_see_every_record_once_in_pieces_of_bounded_size() {
+fn scans_read_every_record_once_in_pieces_of_bounded_size() {
     let disk = Disk::default();
     let value = "v".repeat(20_000);
     for i in 1..200 {
@@ -80,11 +80,11 @@ fn looks_see_every_record_once_in_pieces_of_bounded_size() {
         }
     }
     assert_eq!(records, 199);
-    assert!(looks > 1 << PARTITION_BITS, "{looks} looks");
+    assert!(looks > 1 << PARTITION_BITS, "{looks} scans");
 }
 
 #[test]
-fn a_damaged_record_is_named_not_served_and_replaced_by_what_other_owners_hold() {
+fn a_damaged_record_is_reported_refused_and_restored_from_other_owners() {
     let disk = filled();
     let good = disk.record(&key("key 42"));
     disk.damage(&key("key 42"));
@@ -96,24 +96,24 @@ fn a_damaged_record_is_named_not_served_and_replaced_by_what_other_owners_hold()
     assert_eq!(found, [(place, named)]);
     assert_eq!(sums(&disk, place.partition), said(&disk, place.partition));
     let find = || find(disk.ports(&Rules::Work), &key("key 42"), Want::Record);
-    assert_eq!(find(), ReadOutcome::Refused(Refused::DamagedRecord), "what was there is not known: it is not nothing");
+    assert_eq!(find(), ReadOutcome::Refused(Refused::DamagedRecord), "a damaged record is not reported as absent");
 
     let mend = ScrubWork::Mend { key: key("key 42"), record: good.clone() };
     assert_eq!(work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
     assert_eq!(find(), ReadOutcome::Record(good.clone()));
     assert_eq!(sums(&disk, place.partition), sums(&filled(), place.partition));
     let kept = [QUARANTINE, &engine_key].concat();
-    assert!(crate::port::Read::get(&disk, Table::Digests, &kept).unwrap().is_some(), "for people");
+    assert!(crate::port::Read::get(&disk, Table::Digests, &kept).unwrap().is_some(), "the damaged bytes are kept");
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
-    // A mend that comes late finds a record that can be read, and leaves it.
+    // A late restore finds a readable record, and leaves it unchanged.
     let late = ScrubWork::Mend { key: key("key 42"), record: Record::default() };
     assert_eq!(work(disk.ports(&Rules::Work), &late), ScrubOutcome::Mended);
     assert_eq!(find(), ReadOutcome::Record(good));
 }
 
 #[test]
-fn what_no_other_owner_holds_is_gone_and_its_place_is_free() {
+fn a_damaged_record_that_no_other_owner_has_is_deleted_and_writable() {
     let disk = filled();
     disk.damage(&key("key 42"));
     disk.restart();
@@ -126,34 +126,34 @@ fn what_no_other_owner_holds_is_gone_and_its_place_is_free() {
 }
 
 #[test]
-fn a_record_that_a_disk_lost_shows_in_the_sums_and_is_not_remembered() {
+fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
     let (disk, whole) = (filled(), filled());
     let lost = key("key 77").engine_key(PARTITION_BITS);
     let good = whole.record(&key("key 77")).versions()[0].clone();
     let place = key("key 77").place(PARTITION_BITS);
-    // The process that lost it still remembers it.
+    // The metadata cache still has the record that the disk is about to lose.
     let again = [WriteJob { fresh: false, ..job(&key("key 77"), good) }];
     assert_eq!(absorb(disk.ports(&Rules::Work), &again).0, [WriteOutcome::Held]);
     disk.apply(vec![Change::Delete { table: Table::Records, key: lost.into() }], Durability::Sync).unwrap();
-    assert_eq!(sums(&disk, place.partition), sums(&whole, place.partition), "the disk lies");
+    assert_eq!(sums(&disk, place.partition), sums(&whole, place.partition), "the loss is silent");
     let found = scrub_all(&disk);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].0, place);
     assert!(found[0].1.differed && found[0].1.damaged.is_empty());
-    assert_ne!(sums(&disk, place.partition), sums(&whole, place.partition), "now a comparison finds it");
-    assert_eq!(absorb(disk.ports(&Rules::Work), &again).1.written, 1, "and what it brings is written");
+    assert_ne!(sums(&disk, place.partition), sums(&whole, place.partition), "anti-entropy can detect the loss");
+    assert_eq!(absorb(disk.ports(&Rules::Work), &again).1.written, 1, "the repair is written");
     assert_eq!(sums(&disk, place.partition), sums(&whole, place.partition));
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
 }
 
 #[test]
-fn a_disk_that_is_full_changes_nothing() {
+fn a_check_that_fails_on_a_full_disk_changes_nothing() {
     let disk = filled();
     disk.damage(&key("key 42"));
     disk.restart();
     let Place { partition, bucket } = key("key 42").place(PARTITION_BITS);
-    disk.fail(Some(StoreError::Full("no room".into())));
+    disk.fail(Some(StoreError::Full("no space".into())));
     let check = || work(disk.ports(&Rules::Work), &ScrubWork::Check { partition, bucket });
     assert_eq!(check(), ScrubOutcome::Failed);
     disk.fail(None);
@@ -161,7 +161,7 @@ fn a_disk_that_is_full_changes_nothing() {
 }
 
 #[test]
-fn of_a_dropped_keyspace_a_damaged_record_is_deleted_and_no_copy_is_kept() {
+fn a_damaged_record_of_a_dropped_keyspace_is_deleted_without_a_copy() {
     let disk = filled();
     let (gone, engine_key) = (key("key 7"), key("key 7").engine_key(PARTITION_BITS));
     disk.damage(&gone);
@@ -169,7 +169,7 @@ fn of_a_dropped_keyspace_a_damaged_record_is_deleted_and_no_copy_is_kept() {
     assert_eq!(scrub_all(&disk).iter().flat_map(|(_, checked)| &checked.damaged).count(), 1);
     let replace = |record| work(disk.ports(&Rules::Work), &ScrubWork::Mend { key: gone.clone(), record });
     assert_eq!(replace(Record::of(version(1, 7, Hlc(7), Some("v")))), ScrubOutcome::Mended);
-    assert!(disk.get(Table::Records, &engine_key).unwrap().is_some(), "nothing of it is stored again");
+    assert!(disk.get(Table::Records, &engine_key).unwrap().is_some(), "the damaged record is left in place");
     assert_eq!(replace(Record::default()), ScrubOutcome::Mended);
     assert_eq!(disk.get(Table::Records, &engine_key).unwrap(), None);
     assert_eq!(disk.get(Table::Digests, &[QUARANTINE, &engine_key[..]].concat()).unwrap(), None);

@@ -9,7 +9,7 @@ fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
     Shadow { active, candidate, runs: true }
 }
 
-/// So many conflicts of so many versions each, settled for the last one.
+/// A trial with `conflicts` conflicts of `versions` versions each. The active resolver kept the last version of each.
 fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
     let (mut columns, mut keys, mut verdicts) = (Columns::default(), Vec::new(), Vec::new());
     for i in 0..conflicts {
@@ -36,7 +36,7 @@ fn names(page: &Page) -> Vec<String> {
 }
 
 #[test]
-fn a_candidate_that_agrees_leaves_no_sample_and_one_that_fails_has_differed_from_nobody() {
+fn agreement_leaves_no_sample_and_a_failure_is_not_a_difference() {
     let agrees = Trial { shadow: shadow(FIRST_CODE, LWW_CODE), ..trial(1, 3, 2) };
     assert_eq!(agrees.run(&Rules::Work, &Tallies), Findings { conflicts: 3, ..Findings::default() });
     let mut book = book(1);
@@ -69,7 +69,7 @@ fn the_newest_samples_stay_and_no_keyspace_pushes_out_the_others() {
 }
 
 #[test]
-fn of_many_versions_those_are_shown_about_which_the_two_differ() {
+fn a_truncated_sample_keeps_the_versions_on_which_the_plugins_disagree() {
     let findings = trial(1, 1, 40).run(&Rules::Work, &Tallies);
     let sample = &findings.samples[0];
     assert_eq!((sample.versions_all, sample.versions.len()), (40, SAMPLE_VERSIONS_MAX));
@@ -78,23 +78,23 @@ fn of_many_versions_those_are_shown_about_which_the_two_differ() {
 }
 
 #[test]
-fn a_page_belongs_to_one_candidate_beside_one_resolver() {
+fn a_report_belongs_to_one_pair_of_resolver_and_candidate() {
     let mut book = book(2);
     let late = trial(1, 1, 2);
     book.note(&late, late.run(&Rules::Work, &Tallies), 1);
     book.turn(&[(KeyspaceId(1), Shadow { runs: false, ..shadow(LWW_CODE, FIRST_CODE) })].into());
     let page = book.of(KeyspaceId(1)).unwrap();
-    assert!(page.figures.differs == 1 && !page.shadow.runs, "a quarantine forgets nothing");
+    assert!(page.figures.differs == 1 && !page.shadow.runs, "a quarantine keeps the report");
     assert!(book.of(KeyspaceId(2)).is_none());
     book.turn(&[(KeyspaceId(1), shadow(FIRST_CODE, LWW_CODE))].into());
     book.note(&late, late.run(&Rules::Work, &Tallies), 1);
     book.pass_over(&late);
     let page = book.of(KeyspaceId(1)).unwrap();
-    assert_eq!(page.figures, Figures::default(), "what was asked before is nothing to the next one");
+    assert_eq!(page.figures, Figures::default(), "trials of the previous candidate are ignored");
 }
 
 #[test]
-fn merges_differ_where_readers_would_see_something_else() {
+fn merges_differ_only_if_clients_would_read_different_values() {
     let key = Key { keyspace: UNIONS, ..key("cart") };
     let versions = [version(1, 1, Hlc(1), Some("a")), version(2, 1, Hlc(2), None), version(3, 1, Hlc(3), Some("ab"))];
     let siblings = replica::siblings(&key, &versions);
@@ -102,7 +102,7 @@ fn merges_differ_where_readers_would_see_something_else() {
     let run = |merged: Merged, rules: Rules| {
         Trial::by_value(&shadows, LWW_CODE, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
-    // The candidate says "aab".
+    // The candidate returns "aab".
     assert_eq!(run(Merged::Value("aab".into()), Rules::Work), Findings { conflicts: 1, ..Findings::default() });
     let findings = run(Merged::Kept(vec![0, 1]), Rules::Work);
     let sample = &findings.samples[0];
@@ -120,11 +120,11 @@ fn merges_differ_where_readers_would_see_something_else() {
         assert!(findings.failure.is_some() && findings.differs == 0, "{rules:?}");
     }
     let other = Trial::by_value(&shadows, FIRST_CODE, &key, &siblings, &Merged::Kept(vec![0]));
-    assert_eq!(other, None, "somebody else has merged them");
+    assert_eq!(other, None, "the shadow belongs to another resolver");
 }
 
 #[test]
-fn what_waits_says_how_much_it_holds() {
+fn a_trial_reports_its_size_and_its_number_of_conflicts() {
     assert!(trial(1, 10, 2).bytes() > 10 * 2 * 40);
     assert_eq!(trial(1, 10, 2).conflicts(), 10);
 }
@@ -149,5 +149,5 @@ fn another_version_of_a_data_type_must_lead_to_the_same_answers() {
         run(Called::Question { states: vec![states.into()], question: "".into(), answer: answer.into() })
     };
     assert_eq!((question("a", "a").differs, question("a", "b").differs), (0, 1));
-    assert!(question("no state", "a").failure.is_some(), "it can't read what is stored");
+    assert!(question("no state", "a").failure.is_some(), "the candidate can't decode the stored state");
 }

@@ -1,6 +1,6 @@
-//! Another version of a data type beside the one of a keyspace.
+//! Compares a candidate version of a data type with the keyspace's active version.
 //!
-//! The two may store values in different forms. So what readers get is compared, and never the states.
+//! The two versions may encode their states differently. So a trial compares the answers to queries, never the states.
 
 use super::{Findings, Sample, SampleValue, Settled, Trial, beside};
 use crate::cluster::Shadows;
@@ -11,27 +11,27 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a data type was called for, with the stored states that it was given.
+/// A call to a data type, with its input states and the active version's result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called {
-    /// To apply an operation; `made` is the new state.
+    /// The data type applied an operation.
     Operation {
-        /// See [`DataTypes::apply`].
+        /// The dot and the timestamp of the operation.
         at: (Dot, Hlc),
-        /// Empty: the key was absent.
+        /// The states before the operation. Empty if the key was absent.
         states: Vec<Bytes>,
         /// The client's operation.
         operation: Bytes,
-        /// What the active version made of them.
+        /// The new state that the active version returned.
         made: Bytes,
     },
-    /// To answer a question.
+    /// The data type answered a query.
     Question {
-        /// At least one.
+        /// The queried states, at least one.
         states: Vec<Bytes>,
-        /// The client's question.
+        /// The client's query.
         question: Bytes,
-        /// What the active version said.
+        /// The active version's answer.
         answer: Bytes,
     },
 }
@@ -46,11 +46,11 @@ impl Called {
     }
 }
 
-/// The question for the whole value.
+/// The empty query, which returns the whole value.
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {
-    /// Of what a data type has done or said, if another version is asked too.
+    /// Creates a trial for a call to a data type. Returns `None` if the keyspace has no running shadow.
     #[must_use]
     pub fn by_type(
         shadows: &Shadows,

@@ -1,4 +1,4 @@
-//! Two owners in memory: no node, no network, only the rules.
+//! Tests of anti-entropy sessions between two in-memory stores, without nodes or a network.
 
 use super::*;
 use crate::index::digest::{Age, root};
@@ -54,7 +54,7 @@ fn merge(disk: &Disk, records: Vec<(Key, Record)>) {
     write(disk, &jobs.collect::<Vec<_>>());
 }
 
-/// What the other owner answers.
+/// Computes the peer's answer to a request.
 fn answer(disk: &Disk, ask: &SyncAsk, code: u64, bytes_max: usize) -> SyncAnswer {
     let found = |work: &Work| found(disk.ports(&Rules::Work), work, bytes_max);
     let (work, mine) = match ask.clone() {
@@ -77,7 +77,8 @@ fn answer(disk: &Disk, ask: &SyncAsk, code: u64, bytes_max: usize) -> SyncAnswer
     }
 }
 
-/// Lets `a` compare a range with `b`; `meanwhile` happens before each answer. `None` when the link is lost.
+/// Runs a session between the two stores. `meanwhile` runs before each answer, and returns false to cut the link; the
+/// result is then `None`.
 fn session(
     pair: (&Disk, &Disk),
     age: Age,
@@ -115,7 +116,7 @@ fn run(
 }
 
 impl Disk {
-    /// Another number for each session.
+    /// A nonce that changes whenever the store commits a batch.
     fn stats_nonce(&self) -> u64 {
         crate::port::Store::stats(self).batches
     }
@@ -140,7 +141,7 @@ fn twins(count: usize) -> (Disk, Disk, Vec<Key>) {
 }
 
 #[test]
-fn equal_owners_say_one_small_message_each() {
+fn equal_owners_exchange_one_small_message_each() {
     let (a, b, _) = twins(3_000);
     let (end, tally) = calm((&a, &b), Age::Closed);
     assert_eq!((end, tally.steps, tally.sent + tally.received), (End::Clean, 1, 0));
@@ -148,7 +149,7 @@ fn equal_owners_say_one_small_message_each() {
 }
 
 #[test]
-fn one_difference_is_mended_in_three_round_trips() {
+fn one_difference_is_repaired_in_three_round_trips() {
     let (a, b, keys) = twins(20_000);
     for (at, changed) in [(1 << 40, &a), (1 << 41, &b)] {
         write(changed, &[job_of(&keys[777], 2, at, 2)]);
@@ -165,7 +166,7 @@ fn many_differences_cost_little_more_than_their_records() {
     costs(20_000, 1_000);
 }
 
-/// In one partition: `cargo test -p mks-logic --release --lib -- --ignored million --nocapture`.
+/// All keys are in one partition. Run with `cargo test -p mks-logic --release --lib -- --ignored million --nocapture`.
 #[test]
 #[ignore = "minutes without --release"]
 fn of_a_million_keys_differences_cost_little_more_than_their_records() {
@@ -211,10 +212,10 @@ fn an_empty_owner_is_filled_from_either_side() {
     }
 }
 
-/// Items of one partition key are in one bucket. Whoever holds few of them asks for few sums, so each stands for many
-/// items.
+/// Keys with the same partition key share a bucket. An initiator with few of them cuts few slices, so each slice covers
+/// many of the peer's keys.
 #[test]
-fn one_item_meets_thousands_under_the_same_partition_key() {
+fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;
     let partition_key = keys().next().unwrap().partition_key;
     let item = |i: u64| {
@@ -232,14 +233,14 @@ fn one_item_meets_thousands_under_the_same_partition_key() {
 
     let session = Session::new(range(Age::Any), CODE, 1, 1_000, PARTITION_BITS);
     let (end, tally) = run((&few, &many), session, 1 << 20, &mut |_| true).unwrap();
-    assert_eq!((end, tally.received), (End::Mended, ITEMS), "all of it is there when it says so");
+    assert_eq!((end, tally.received), (End::Mended, ITEMS), "a completed session has fetched every item");
     assert!(equal(&few, &many));
 }
 
-/// Lets `a`, who owns nothing of it any more, give what it has to `b`.
+/// Runs a push-only session from the former owner `a` to the owner `b`.
 fn hand_over((a, b): (&Disk, &Disk), bytes_max: usize) -> (End, Tally) {
     let (session, turn) = Session::new(range(Age::Any), CODE, 1, 100, PARTITION_BITS);
-    run((a, b), (session.giving(), turn), bytes_max, &mut |step| step < 100_000).expect("it comes to an end")
+    run((a, b), (session.giving(), turn), bytes_max, &mut |step| step < 100_000).expect("the session terminates")
 }
 
 #[test]
@@ -258,7 +259,7 @@ fn old_records_are_handed_over_once_and_lose_to_newer_ones() {
 }
 
 #[test]
-fn siblings_that_do_not_fit_into_an_answer_follow() {
+fn siblings_that_exceed_one_answer_arrive_in_later_answers() {
     let (a, b) = (Disk::default(), Disk::default());
     let keys: Vec<Key> = keys_of(crate::testing::CARTS).take(400).collect();
     let policy = formed(1, (1, 1, 1)).keyspaces[&crate::testing::CARTS].policy();
@@ -276,7 +277,7 @@ fn siblings_that_do_not_fit_into_an_answer_follow() {
 }
 
 #[test]
-fn what_is_read_does_not_grow_with_the_number_of_messages() {
+fn disk_reads_do_not_grow_with_the_number_of_messages() {
     let (all, _, keys) = twins(20_000);
     let half = Disk::default();
     write(&half, &keys.iter().zip(1..).step_by(2).map(|(key, at)| job_of(key, 1, at, 2)).collect::<Vec<_>>());
@@ -292,7 +293,7 @@ fn what_is_read_does_not_grow_with_the_number_of_messages() {
 }
 
 #[test]
-fn a_full_disk_is_not_sent_everything_over_and_over() {
+fn a_session_gives_up_if_the_local_disk_stores_nothing() {
     let (_, full, keys) = twins(5_000);
     let (mut session, mut turn) = Session::new(range(Age::Closed), CODE, 1, 4_096, PARTITION_BITS);
     let (disk, mut answers) = (Disk::default(), 0);
@@ -312,7 +313,7 @@ fn a_full_disk_is_not_sent_everything_over_and_over() {
 }
 
 #[test]
-fn an_owner_whose_disk_is_full_still_gives_what_only_it_holds() {
+fn an_owner_with_a_full_disk_still_sends_its_newer_records() {
     let (a, full, keys) = twins(2_000);
     let newer = |key: &Key| job_of(key, 2, 1 << 40, 2);
     write(&a, &self::keys().skip(2_000).take(2_000).map(|key| newer(&key)).collect::<Vec<_>>());
@@ -326,7 +327,7 @@ fn an_owner_whose_disk_is_full_still_gives_what_only_it_holds() {
                 let sent = records.iter().map(|(key, record)| (key.clone(), record.digest())).collect();
                 let fetch = Work::Fetch { range, nonce, sent, wants: wants.clone(), after: after.clone() };
                 let Found::Records { records, more, next } = found(full.ports(&Rules::Work), &fetch, 5_000) else {
-                    panic!("it can read")
+                    panic!("expected records")
                 };
                 let asked = SyncAsk::Mend { range, nonce, records: Vec::new(), wants, after };
                 session.answered(&asked, SyncAnswer::Records { records, more, next, refused })
@@ -343,7 +344,7 @@ fn an_owner_whose_disk_is_full_still_gives_what_only_it_holds() {
 }
 
 #[test]
-fn whoever_fetches_a_partition_has_it_though_the_owner_before_takes_nothing() {
+fn a_fetch_succeeds_even_if_the_previous_owner_refuses_records() {
     let (heir, full, _) = twins(300);
     let mut more = keys().skip(300).map(|key| job_of(&key, 2, 1 << 40, 2));
     write(&heir, &more.by_ref().take(50).collect::<Vec<_>>());
@@ -373,7 +374,7 @@ fn whoever_fetches_a_partition_has_it_though_the_owner_before_takes_nothing() {
 }
 
 #[test]
-fn a_key_that_is_written_all_the_time_keeps_no_partition_from_being_fetched() {
+fn a_hot_key_does_not_block_the_fetch_of_a_partition() {
     let (a, b, keys) = twins(500);
     let hot = &keys[7];
     write(&b, &[job_of(hot, 2, 1 << 40, 2)]);
@@ -388,7 +389,7 @@ fn a_key_that_is_written_all_the_time_keeps_no_partition_from_being_fetched() {
 }
 
 #[test]
-fn other_code_is_reported_and_nothing_is_moved() {
+fn plugin_drift_is_reported_and_no_record_is_transferred() {
     let (a, b, keys) = twins(100);
     write(&b, &[job_of(&keys[7], 2, 1 << 40, 2)]);
     let (mut session, turn) = Session::new(range(Age::Closed), CODE + 1, 1, 100, PARTITION_BITS);
@@ -399,7 +400,7 @@ fn other_code_is_reported_and_nothing_is_moved() {
 }
 
 #[test]
-fn live_writes_do_not_keep_a_session_going() {
+fn a_session_terminates_despite_concurrent_writes() {
     let (a, b, keys) = twins(2_000);
     write(&b, &keys.iter().step_by(3).map(|key| job_of(key, 2, 1 << 40, 2)).collect::<Vec<_>>());
     let mut at = 1 << 41;
@@ -413,13 +414,13 @@ fn live_writes_do_not_keep_a_session_going() {
     let (end, tally) = ended.unwrap();
     assert!(matches!(end, End::Mended | End::Cut), "{end:?}");
     assert!(tally.steps <= 200);
-    // And once they stop, one more session is enough.
+    // After the writes stop, one more session makes the owners equal.
     calm((&a, &b), Age::Closed);
     assert!(equal(&a, &b));
 }
 
 #[test]
-fn a_session_that_may_not_go_on_is_continued_by_the_next_ones() {
+fn later_sessions_continue_after_a_session_reaches_its_step_limit() {
     let (a, b, keys) = twins(2_000);
     write(&b, &keys.iter().map(|key| job_of(key, 2, 1 << 40, 2)).collect::<Vec<_>>());
     let mut rounds = 0;
@@ -431,7 +432,7 @@ fn a_session_that_may_not_go_on_is_continued_by_the_next_ones() {
 }
 
 #[test]
-fn a_link_lost_at_any_message_leaves_only_what_was_mended() {
+fn the_next_session_recovers_from_a_link_lost_at_any_message() {
     for lost in 1.. {
         let (a, b, keys) = twins(300);
         write(&a, &[job_of(&keys[1], 2, 1 << 40, 2), job_of(&keys[2], 2, 1 << 40, 2)]);
@@ -448,7 +449,8 @@ fn a_link_lost_at_any_message_leaves_only_what_was_mended() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever two owners hold, of whatever epochs, after comparing each age once each way they hold the same.
+    /// Two owners with arbitrary records of arbitrary epochs are equal after one session for each age in each
+    /// direction.
     #[test]
     fn owners_become_equal(
         left in prop::collection::vec((0usize..400, 1u64..4, 1u64..1_000), 0..300),
@@ -469,7 +471,7 @@ proptest! {
     }
 
     #[test]
-    fn nonsense_ends_a_session(covered: u32, bucket in 0u16..1_024, bits in 0u8..16, prints: Vec<u64>) {
+    fn an_invalid_answer_ends_a_session(covered: u32, bucket in 0u16..1_024, bits in 0u8..16, prints: Vec<u64>) {
         let (mut session, _) = Session::new(range(Age::Closed), CODE, 1, 100, PARTITION_BITS);
         let Turn::Ask(root) = session.found(Found::Sums(Some(crate::index::digest::nothing()))) else { panic!() };
         let list = List { bucket, bits, slices: vec![0], prints, more: true };

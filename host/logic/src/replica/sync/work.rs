@@ -1,4 +1,4 @@
-//! What a comparison reads: pure functions over the store, for whoever has it.
+//! Performs the store reads of an anti-entropy session, for both the initiator and its peer.
 
 use crate::index::digest::{Age, Range};
 use crate::model::id::Key;
@@ -13,23 +13,24 @@ use bytes::Bytes;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Keys that a slice of a bucket holds, about: what one differing key costs to find is the sums of its bucket's slices
-/// and the prints of its slice.
+/// The target number of keys in a slice of a bucket. Finding one differing key costs the digests of all slices of its
+/// bucket, plus the fingerprints of its slice.
 pub const SLICE_KEYS: usize = 32;
 
-/// Prints that one slice lists at most, so that memory is bounded. A bucket of which the asker holds little reaches it,
-/// as it is the one who cuts the slices: the rest is listed when the asker holds more.
+/// The maximum number of fingerprints that are listed for one slice, which bounds memory. The initiator chooses the
+/// slices, so a bucket in which it has few records can reach this limit. The rest is listed after the initiator has
+/// received more records.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
-/// Bytes of records that one reading goes through, about, if one bucket is not longer than that: the other owner waits
-/// for the answer, and so do other comparisons.
+/// The approximate limit on the bytes that one job reads, checked between buckets. The other owner and other sessions
+/// wait for the job.
 const READ_BYTES_MAX: usize = 256 << 20;
 
-/// Does the work. `bytes_max` bounds what is found, except that one record or one bucket's sketch is always in it.
+/// Runs one read of a session. `bytes_max` limits the result, but one record or one bucket's sketch is always included.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     let look = |range, nonce, whole| Look { ports, range, nonce, whole };
-    // Who fetches a partition that moves must not take a damaged record for an absent one.
+    // A node that fetches a moving partition must not mistake a damaged record for an absent record.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
         Work::Sums(range) => Ok(Found::Sums(ports.digests.sums(*range))),
@@ -46,28 +47,29 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     done.unwrap_or(Found::Failed)
 }
 
-/// What is looked at, and through which hash.
+/// The parameters of a scan over the records of a range.
 #[derive(Clone, Copy)]
 struct Look<'a> {
     ports: Ports<'a>,
     range: &'a Range,
     nonce: u64,
-    /// A damaged record is an error, and not as good as absent.
+    /// If true, a damaged record fails the scan. Otherwise the record is skipped.
     whole: bool,
 }
 
-/// How a record counts in the session of a nonce: in which slice, by the high bits of the first number, and its print.
+/// Returns two hashes, seeded with the session's nonce. The high bits of the first select the record's slice. The
+/// second is the record's fingerprint.
 pub(super) fn print(nonce: u64, engine_key: &[u8], record: &Record) -> (u64, u64) {
     let slice = xxh3_64_with_seed(engine_key, nonce);
     (slice, xxh3_64_with_seed(&record.digest().to_le_bytes(), slice))
 }
 
-/// A record as a comparison sees it.
+/// A scanned record with its hashes.
 struct Seen<'a> {
     engine_key: &'a [u8],
-    /// Of the key and the record, as they are stored.
+    /// The stored size of the key and the record.
     bytes: usize,
-    /// Which slice, in its high bits.
+    /// A hash of the key, whose high bits select the slice.
     slice: u64,
     print: u64,
     record: Record,
@@ -80,12 +82,12 @@ impl Seen<'_> {
 }
 
 impl Look<'_> {
-    /// Visits the records of a bucket that have a version of the range's age. Damaged ones are as good as absent.
+    /// Visits the records of a bucket that have a version of the range's age. Skips damaged records.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
 
-    /// The same for neighbours, and only for engine keys after one.
+    /// Like [`Self::bucket`], but scans consecutive buckets and starts after the engine key `after`.
     fn span(
         self,
         buckets: RangeInclusive<u16>,
@@ -123,7 +125,8 @@ impl Look<'_> {
         copies.is_some_and(|copies| copies >= self.range.copies_min)
     }
 
-    /// The sums of a bucket's slices: of 2^bits of them, or of as many as suit its size. And how many bytes that took.
+    /// Computes the digests of a bucket's 2^`bits` slices. Without `bits`, the bucket's size determines the number of
+    /// slices. Also returns the bytes read.
     fn sketch(self, bucket: u16, bits: Option<u8>) -> Result<(Sketch, usize), StoreError> {
         let (mut keys, mut read) = (0usize, 0);
         let mut sums = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
@@ -224,7 +227,7 @@ fn differ(look: Look<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
             }
             if bytes >= bytes_max {
                 more = true;
-                // Nothing else is to be found but what they have and we don't.
+                // The message is full. Keep scanning only to find out which listed records this node lacks.
                 return if theirs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
             let Some(key) = Key::from_engine_key(seen.engine_key) else { return ControlFlow::Continue(()) };
@@ -250,7 +253,7 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // It lacks what is there in their place, and looks again.
+            // The answer is full. The initiator misses the remaining merged records, and compares their buckets again.
             more = true;
             break;
         }
@@ -285,7 +288,8 @@ fn fetch(
 
 fn page(look: Look<'_>, buckets: &[u16], after: &[u8], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut records, mut bytes, mut more, mut next) = (Vec::new(), 0, false, Bytes::new());
-    // Neighbours are one scan: a bucket holds few records, and to begin one costs as much as to read many.
+    // Read consecutive buckets in one scan. A bucket has few records, and starting a scan costs as much as reading
+    // many.
     for neighbours in buckets.chunk_by(|a, b| a.checked_add(1) == Some(*b)) {
         let (Some(first), Some(last)) = (neighbours.first(), neighbours.last()) else { continue };
         look.span(*first..=*last, after, |seen| {

@@ -1,4 +1,4 @@
-//! Tests of causal keyspaces: writes that say what they have seen, and dots that owners mint.
+//! Tests of causal keyspaces: writes with a causal context, and the allocation of dots.
 
 use super::super::*;
 use crate::index::digest::{Age, Range};
@@ -11,7 +11,7 @@ fn cart() -> Key {
     Key { keyspace: CARTS, ..key("cart") }
 }
 
-/// The `at`th write, by its coordinator: it has no name yet.
+/// A write at its coordinator, at clock `at`. It has no dot yet.
 fn named_here(at: u64, value: &str, past: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
     WriteJob { mint: Some(at), past: past.clone(), policy: policy(), ..job(&cart(), version) }
@@ -21,7 +21,7 @@ fn policy() -> Policy {
     formed(1, (1, 1, 1)).keyspaces[&CARTS].policy()
 }
 
-/// The same write on its way to another owner, or coming back as a hint.
+/// A copy of `job` with its allocated dot, as another owner receives it from the coordinator or from a hint.
 fn elsewhere(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
     let mut job = WriteJob { mint: None, fresh, ..job.clone() };
     job.version.dot.counter = counter;
@@ -32,7 +32,7 @@ fn absorbed(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
     absorb(disk.ports(&Rules::Work), jobs).0
 }
 
-/// What a reader sees, and its context.
+/// The values and the causal context that a read returns.
 fn read(disk: &Disk) -> (Vec<String>, Context) {
     let record = disk.record(&cart());
     let text = |v: &Version| v.value.as_ref().map_or("deleted".into(), |v| String::from_utf8_lossy(v).into_owned());
@@ -40,7 +40,7 @@ fn read(disk: &Disk) -> (Vec<String>, Context) {
 }
 
 #[test]
-fn writes_that_saw_nothing_are_siblings_and_one_that_saw_them_is_alone() {
+fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
     let disk = Disk::default();
     let nothing = Context::default();
     let both = [named_here(10, "milk", &nothing), named_here(11, "eggs", &nothing)];
@@ -48,7 +48,7 @@ fn writes_that_saw_nothing_are_siblings_and_one_that_saw_them_is_alone() {
     let (seen, context) = read(&disk);
     assert_eq!((seen, context.spans().len()), (vec!["milk".into(), "eggs".into()], 1));
     assert_eq!(absorbed(&disk, &[named_here(12, "bread", &nothing)]), [WriteOutcome::Minted { counter: 12 }]);
-    // It has seen milk and eggs, and nothing of the bread.
+    // The context covers milk and eggs, but not bread.
     assert_eq!(absorbed(&disk, &[named_here(20, "milk, eggs", &context)]), [WriteOutcome::Minted { counter: 13 }]);
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
     disk.restart();
@@ -56,14 +56,14 @@ fn writes_that_saw_nothing_are_siblings_and_one_that_saw_them_is_alone() {
 }
 
 #[test]
-fn what_was_superseded_does_not_come_back_with_a_late_copy() {
+fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let (here, there) = (Disk::default(), Disk::default());
     let first = named_here(10, "milk", &Context::default());
     absorbed(&here, std::slice::from_ref(&first));
     let second = named_here(20, "eggs", &read(&here).1);
     assert_eq!(absorbed(&here, std::slice::from_ref(&second)), [WriteOutcome::Minted { counter: 11 }]);
     assert_eq!(absorbed(&there, &[elsewhere(&second, 11, true)]), [WriteOutcome::Held]);
-    // Late, as a write of this moment and as a hint: it is held by what superseded it, and no stamp is asked for.
+    // The superseded write arrives late, directly or as a hint. It is acknowledged, and needs no new timestamp.
     for fresh in [true, false] {
         assert_eq!(absorbed(&there, &[elsewhere(&first, 10, fresh)]), [WriteOutcome::Held]);
         assert_eq!(read(&there), read(&here));
@@ -71,7 +71,7 @@ fn what_was_superseded_does_not_come_back_with_a_late_copy() {
 }
 
 #[test]
-fn a_delete_that_saw_everything_leaves_nothing_to_see() {
+fn a_delete_with_the_full_context_supersedes_all_siblings() {
     let disk = Disk::default();
     absorbed(&disk, &[named_here(10, "milk", &Context::default()), named_here(11, "eggs", &Context::default())]);
     let mut delete = named_here(20, "", &read(&disk).1);
@@ -81,7 +81,7 @@ fn a_delete_that_saw_everything_leaves_nothing_to_see() {
 }
 
 #[test]
-fn a_write_stamped_anew_keeps_its_dot_and_what_saw_it_before_has_seen_it() {
+fn a_retimestamped_write_keeps_its_dot_and_earlier_contexts_cover_it() {
     let disk = Disk::default();
     let first = named_here(10, "milk", &Context::default());
     absorbed(&disk, std::slice::from_ref(&first));
@@ -93,7 +93,7 @@ fn a_write_stamped_anew_keeps_its_dot_and_what_saw_it_before_has_seen_it() {
     assert_eq!(
         absorbed(&disk, &[elsewhere(&first, 10, false)]),
         [WriteOutcome::Held],
-        "the older stamp changes nothing"
+        "the older timestamp changes nothing"
     );
     assert_eq!(disk.record(&cart()).latest(), Some(Hlc(30)));
     absorbed(&disk, &[named_here(40, "eggs", &seen)]);
@@ -102,7 +102,7 @@ fn a_write_stamped_anew_keeps_its_dot_and_what_saw_it_before_has_seen_it() {
 }
 
 #[test]
-fn a_dot_of_a_record_that_was_lost_is_never_minted_again() {
+fn the_dots_of_a_lost_record_are_never_allocated_again() {
     let (disk, other) = (Disk::default(), Disk::default());
     let writes: Vec<WriteJob> = (10..13).map(|at| named_here(at, "v", &Context::default())).collect();
     absorbed(&disk, &writes);
@@ -111,7 +111,7 @@ fn a_dot_of_a_record_that_was_lost_is_never_minted_again() {
     disk.restart();
     let mend = ScrubWork::Mend { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
-    // The other owner has heard of one of the three.
+    // The other owner had only the first of the three writes.
     absorbed(&disk, &[elsewhere(&writes[0], 10, false)]);
     assert_eq!(absorbed(&disk, &[named_here(50, "new", &Context::default())]), [WriteOutcome::Minted { counter: 50 }]);
     assert_eq!(
@@ -121,7 +121,7 @@ fn a_dot_of_a_record_that_was_lost_is_never_minted_again() {
 }
 
 #[test]
-fn siblings_are_bounded_until_somebody_who_saw_them_writes() {
+fn siblings_are_bounded_until_a_write_supersedes_them() {
     let disk = Disk::default();
     for at in 1..=SIBLINGS_MAX as u64 {
         assert!(absorbed(&disk, &[named_here(at, "v", &Context::default())])[0].is_held());
@@ -135,7 +135,7 @@ fn siblings_are_bounded_until_somebody_who_saw_them_writes() {
 }
 
 #[test]
-fn a_context_out_of_the_future_is_refused_and_changes_nothing() {
+fn a_context_with_a_future_dot_is_refused_and_changes_nothing() {
     let disk = Disk::default();
     absorbed(&disk, &[named_here(10, "milk", &Context::default())]);
     let forged = [Dot { counter: 1 << 60, ..version(1, 0, Hlc(1), None).dot }].into_iter().collect();
@@ -144,7 +144,7 @@ fn a_context_out_of_the_future_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn what_a_resolver_drops_in_a_causal_keyspace_is_past() {
+fn a_version_that_a_resolver_drops_in_a_causal_keyspace_is_superseded() {
     let disk = Disk::default();
     let lww = formed(1, (1, 1, 1)).keyspaces[&crate::testing::LWW].policy();
     let settled =
@@ -156,7 +156,7 @@ fn what_a_resolver_drops_in_a_causal_keyspace_is_past() {
 }
 
 #[test]
-fn owners_keep_what_a_resolver_merges_for_readers_and_do_not_ask_it() {
+fn owners_keep_siblings_and_never_call_an_at_read_resolver() {
     let disk = Disk::default();
     let policy = formed(1, (1, 1, 1)).keyspaces[&crate::testing::UNIONS].policy();
     let blind = |at, value| WriteJob { policy, ..named_here(at, value, &Context::default()) };
@@ -172,7 +172,7 @@ fn owners_keep_what_a_resolver_merges_for_readers_and_do_not_ask_it() {
 
 #[derive(Clone, Debug)]
 enum Act {
-    /// A client that saw what it read last, or nothing, writes through an owner.
+    /// A client writes through an owner, with the context of an earlier read or with no context.
     Write {
         owner: usize,
         saw: Option<usize>,
@@ -180,7 +180,7 @@ enum Act {
     Read {
         owner: usize,
     },
-    /// One owner tells another what it holds, each version by itself.
+    /// One owner sends its record to another owner, one version at a time.
     Tell {
         from: usize,
         to: usize,
@@ -203,10 +203,10 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Three owners, clients that read and write at any of them, and repairs in any order: in the end all owners hold
-    /// the same, what nobody saw is there, what somebody saw and wrote over is not, and the sums are the same.
+    /// Clients read and write at three owners, which repair each other in any order. In the end all owners have equal
+    /// records and digests. Exactly the versions that no write superseded remain.
     #[test]
-    fn owners_come_to_the_same_record_and_it_is_the_right_one(acts in acts()) {
+    fn owners_converge_to_the_versions_that_no_write_superseded(acts in acts()) {
         let disks = [Disk::default(), Disk::default(), Disk::default()];
         let tell = |from: usize, to: usize| {
             let (versions, past) = disks[from].record(&cart()).into_parts();
@@ -253,7 +253,7 @@ proptest! {
 }
 
 #[test]
-fn a_past_takes_nothing_away_before_all_that_took_its_place_is_here() {
+fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let (here, there) = (Disk::default(), Disk::default());
     let old = elsewhere(&named_here(10, "milk", &Context::default()), 10, false);
     absorbed(&there, std::slice::from_ref(&old));
@@ -262,7 +262,8 @@ fn a_past_takes_nothing_away_before_all_that_took_its_place_is_here() {
     let one = elsewhere(&named_here(11, "eggs", &seen), 11, false);
     let two = elsewhere(&named_here(12, "bread", &Context::default()), 12, false);
     absorbed(&here, &[one.clone(), two.clone()]);
-    // A comparison: each version by itself, and the past with the last of them. The disk refused the first.
+    // Anti-entropy sends each version separately, and the superseded dots with the last version. Here the first version
+    // is missing, as if the disk had refused it.
     let last = WriteJob { past: seen, beside: vec![one.version.dot], ..two };
     assert_eq!(absorbed(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -1,4 +1,4 @@
-//! Conflicts that a candidate shall be asked about too.
+//! Tests of the conflicts that a commit collects for a shadow resolver.
 
 use super::*;
 use crate::cluster::Shadow;
@@ -6,7 +6,7 @@ use crate::port::StoreError;
 use crate::replica::shadow::{Book, Findings};
 use crate::testing::{FIRST_CODE, LWW, LWW_CODE, Tallies};
 
-/// First-write-wins beside last-write-wins.
+/// First-write-wins as the shadow of last-write-wins.
 fn shadows() -> Shadows {
     [(LWW, Shadow { active: LWW_CODE, candidate: FIRST_CODE, runs: true })].into()
 }
@@ -21,7 +21,7 @@ fn run(trials: &[Trial], rules: Rules) -> Findings {
 }
 
 proptest! {
-    /// What shadows a keyspace, and what becomes of its answers, changes nothing.
+    /// Outcomes and records are the same with and without a shadow resolver, even if the shadow fails.
     #[test]
     fn a_candidate_changes_nothing(
         writes in prop::collection::vec((0u8..3, 1u64..4, 1u64..9, any::<bool>()), 1..12),
@@ -37,13 +37,13 @@ proptest! {
             WriteJob { fresh: *fresh, ..put(&format!("k{name}"), *node, *written) }
         }).collect();
         for (i, group) in jobs.chunks(size).enumerate() {
-            let error = (breaks && i == 1).then(|| StoreError::Io("it was told to".into()));
+            let error = (breaks && i == 1).then(|| StoreError::Io("injected failure".into()));
             one.fail(error.clone());
             other.fail(error.clone());
             let alone = absorb(one.ports(&Rules::Work), group);
             let (outcomes, figures, trials) = absorb_shadowed(other.ports(&Rules::Work), group, &shadows());
             prop_assert_eq!(alone, (outcomes, figures));
-            prop_assert!(trials.is_empty() || error.is_none(), "what was not committed was settled by nobody");
+            prop_assert!(trials.is_empty() || error.is_none(), "a failed commit yields no trials");
             for trial in trials {
                 let findings = trial.run(&rules, &Tallies);
                 prop_assert_eq!(findings.failure.is_some(), how > 0);
@@ -61,7 +61,7 @@ proptest! {
 }
 
 #[test]
-fn each_conflict_is_told_with_its_key_its_versions_and_its_winners() {
+fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let disk = Disk::default();
     let jobs = [put("a", 1, 10), put("b", 1, 10), put("a", 2, 11), put("lonely", 1, 10)];
     let findings = run(&gathered(&disk, Rules::Work, &shadows(), &jobs), Rules::Work);
@@ -71,13 +71,13 @@ fn each_conflict_is_told_with_its_key_its_versions_and_its_winners() {
     let told: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
     assert_eq!(told, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
-    // What lies in the store already is told as well.
+    // The sample also includes versions that were stored before the commit.
     let findings = run(&gathered(&disk, Rules::Work, &shadows(), &[put("b", 3, 12)]), Rules::Work);
     assert_eq!(findings.samples[0].versions.len(), 2);
 }
 
 #[test]
-fn only_what_was_settled_for_a_shadow_that_runs_is_told() {
+fn only_resolved_and_committed_conflicts_reach_a_running_shadow() {
     let conflict = [put("a", 1, 10), put("a", 2, 11)];
     let with = |change: fn(&mut Shadow)| {
         let mut all = shadows();
@@ -86,11 +86,11 @@ fn only_what_was_settled_for_a_shadow_that_runs_is_told() {
     };
     assert_eq!(with(|_| {}).len(), 1);
     assert_eq!(with(|shadow| shadow.runs = false), []);
-    assert_eq!(with(|shadow| shadow.active = FIRST_CODE), [], "it was settled by what went before");
+    assert_eq!(with(|shadow| shadow.active = FIRST_CODE), [], "another resolver decided the conflict");
     for rules in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
-        assert_eq!(gathered(&Disk::default(), rules, &shadows(), &conflict), [], "{rules:?} settles nothing");
+        assert_eq!(gathered(&Disk::default(), rules, &shadows(), &conflict), [], "{rules:?} resolves nothing");
     }
     let disk = Disk::default();
-    disk.fail(Some(StoreError::Full("it was told to".into())));
+    disk.fail(Some(StoreError::Full("injected failure".into())));
     assert_eq!(gathered(&disk, Rules::Work, &shadows(), &conflict), [], "nothing was committed");
 }

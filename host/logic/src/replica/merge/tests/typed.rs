@@ -1,4 +1,4 @@
-//! Tests of data types: operations on what is here and what others hold, done once, and never half.
+//! Tests of data types: an operation starts from all known states, and is applied atomically and at most once.
 
 use super::super::*;
 use crate::index::receipt::ReceiptId;
@@ -11,7 +11,7 @@ fn tally() -> Key {
     Key { keyspace: TALLIES, ..key("tally") }
 }
 
-/// An operation that node 1 coordinates, and what it has read.
+/// An operation that node 1 coordinates. `seen` is the record that its quorum read returned.
 fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     let deed = Deed::Operate(Bytes::from_static(text.as_bytes()));
     let apply = Some(Apply { seen: seen.versions().to_vec(), deed, connection: 0 });
@@ -20,7 +20,7 @@ fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     WriteJob { mint: Some(at), past, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
 }
 
-/// What one disk made of an operation, on its way to the next one.
+/// The write that replicates the result of an operation to another owner.
 fn passed_on(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
     let WriteOutcome::Applied { counter, state, past, .. } = outcome else { panic!("{outcome:?}") };
     let text = std::str::from_utf8(state).unwrap();
@@ -56,23 +56,23 @@ fn each_operation_starts_from_the_one_before_it_also_within_one_commit() {
 }
 
 #[test]
-fn what_others_hold_is_joined_and_its_place_taken() {
+fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let (here, there) = (Disk::default(), Disk::default());
     let first = operate(10, "a", &Record::default());
     let outcome = absorbed(&here, std::slice::from_ref(&first)).remove(0);
     let copy = passed_on(&first, &outcome);
     assert_eq!(absorbed(&there, &[copy]), [WriteOutcome::Held]);
-    // Another coordinator, at the same time.
+    // Another coordinator writes a concurrent state.
     let state = Some("2/2/7 x");
     let theirs = WriteJob { past: there.record(&tally()).context(), ..operate(12, "", &Record::default()) };
     let theirs =
         WriteJob { mint: None, apply: None, past: Context::default(), version: version(2, 7, Hlc(9), state), ..theirs };
     assert_eq!(absorbed(&there, std::slice::from_ref(&theirs)), [WriteOutcome::Held]);
-    assert_eq!(lines(&there).len(), 2, "siblings stay, and no code ran");
+    assert_eq!(lines(&there).len(), 2, "siblings are kept, and no plugin ran");
     let next = operate(20, "b", &there.record(&tally()));
     let outcome = absorbed(&here, std::slice::from_ref(&next)).remove(0);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
-    // The owner that had the siblings has one state, and so has one that hears of them later.
+    // The new state supersedes both siblings. A late copy of a sibling does not bring it back.
     let copy = passed_on(&next, &outcome);
     assert_eq!(absorbed(&there, &[copy, theirs]), [WriteOutcome::Held, WriteOutcome::Held]);
     assert_eq!((lines(&there), there.record(&tally()).digest()), (lines(&here), here.record(&tally()).digest()));
@@ -91,7 +91,7 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
         assert_eq!((is_refusal, is_failure), (refused, !refused), "{outcomes:?}");
         assert_eq!(disk.record(&tally()), before);
     }
-    // A state that is none is kept beside the others, for people to look at.
+    // An invalid state is kept as a sibling, so that an operator can inspect it.
     let strange = WriteJob {
         mint: None,
         apply: None,
@@ -105,7 +105,7 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
 }
 
 #[test]
-fn an_operation_that_was_done_is_written_again_and_not_done_again() {
+fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     let disk = Disk::default();
     let nothing = Record::default();
     absorbed(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
@@ -117,7 +117,7 @@ fn an_operation_that_was_done_is_written_again_and_not_done_again() {
     let outcomes = absorbed(&disk, &[again(20, 10)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { counter: 12, reply: None, .. }]), "{outcomes:?}");
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
-    // What this disk does not know any more can't be said to be there.
+    // The record does not contain this dot, so the owner must not acknowledge the operation.
     assert_eq!(absorbed(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 
@@ -125,7 +125,7 @@ fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
     WriteJob { receipt: Some(ReceiptId(id)), ..job }
 }
 
-/// Asks a replica whether it holds an operation.
+/// Sends a deduplication query, which asks whether the replica has stored an operation.
 fn recall(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
     let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
     let job = WriteJob { apply, mint: None, fresh: false, ..operate(1, "", &Record::default()) };
@@ -136,7 +136,7 @@ fn recall(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
 }
 
 #[test]
-fn an_operation_with_a_receipt_is_applied_once_whoever_sends_it_again() {
+fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     let (here, there) = (Disk::default(), Disk::default());
     let nothing = Record::default();
     assert_eq!(recall(&here, 7), None);
@@ -147,19 +147,19 @@ fn an_operation_with_a_receipt_is_applied_once_whoever_sends_it_again() {
     here.restart();
     absorbed(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/12 b"]);
-    // Another replica took the version that the first attempt made.
+    // Another replica stores the version that the first attempt produced.
     let copy = passed_on(&first, &outcomes[0]);
     assert_eq!(absorbed(&there, &[copy]), [WriteOutcome::Held]);
-    let (dot, record) = recall(&there, 7).expect("its receipt came with it");
+    let (dot, record) = recall(&there, 7).expect("the receipt was replicated with the version");
     assert!(record.context().covers(dot));
     absorbed(&there, &[with_receipt(operate(20, "a", &nothing), 7)]);
     assert_eq!(lines(&there), ["1/1/10 a"]);
 }
 
 #[test]
-fn nobody_says_that_an_operation_is_held_whose_commit_failed() {
+fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
-    disk.fail(Some(StoreError::Io("it was told to".into())));
+    disk.fail(Some(StoreError::Io("injected failure".into())));
     let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
     let asks = WriteJob { apply, mint: None, fresh: false, ..operate(1, "", &Record::default()) };
     let first = with_receipt(operate(10, "a", &Record::default()), 7);

@@ -1,4 +1,4 @@
-//! Conflicts that a resolver settles by their values: sets of words, where a delete is for good.
+//! Tests of value resolvers. The test resolver merges sets of words, and treats a delete as permanent.
 
 use super::*;
 use crate::cluster::Shadow;
@@ -22,10 +22,10 @@ fn shown(disk: &Disk) -> Vec<String> {
 }
 
 proptest! {
-    /// Owners get each write in any order and grouping, some of them twice; one gets what the other made of them in the
-    /// place of half of them. Then each hears of what the other holds.
+    /// Three owners receive the writes in different orders and groups, with duplicates and gaps. Then they exchange
+    /// their merged versions.
     #[test]
-    fn owners_that_merge_alone_hold_the_same_bytes_when_they_have_met(
+    fn owners_that_merge_independently_converge_to_the_same_bytes(
         writes in prop::collection::vec((1u64..4, 1u64..9, "a|b|c|d|a b|b d"), 1..9),
         deleted in prop::option::weighted(0.2, 1u64..9),
         epochs in prop::collection::vec(1u64..4, 9),
@@ -60,7 +60,7 @@ proptest! {
         let all: BTreeMap<&str, ()> = writes.iter().flat_map(|(.., text)| text.split(' ')).map(|w| (w, ())).collect();
         let all = all.into_keys().collect::<Vec<_>>().join(" ");
         prop_assert_eq!(shown(&owners[0]), [if deleted.is_some() { String::new() } else { all }]);
-        // What was merged once changes nothing when it comes again, and costs no write.
+        // A version that was already merged causes no write when it arrives again.
         for job in jobs {
             prop_assert_eq!(absorbed(&owners[0], Rules::Work, &[job]).1.written, 0);
         }
@@ -68,7 +68,7 @@ proptest! {
 }
 
 #[test]
-fn a_value_that_holds_all_others_keeps_its_name_and_another_one_is_as_late_as_the_latest() {
+fn a_merge_gets_the_latest_timestamp_and_a_superset_keeps_its_dot() {
     let disk = Disk::default();
     let last = words(3, 7, Some("a b c"));
     absorbed(&disk, Rules::Work, &[words(1, 5, Some("a")), words(2, 6, Some("b"))]);
@@ -88,7 +88,7 @@ fn a_delete_that_the_resolver_keeps_wins_and_stays() {
 }
 
 #[test]
-fn a_resolver_that_fails_by_value_leaves_all_versions_until_it_works() {
+fn all_siblings_are_kept_until_the_value_resolver_works_again() {
     for broken in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
         let disk = Disk::default();
         absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
@@ -100,17 +100,17 @@ fn a_resolver_that_fails_by_value_leaves_all_versions_until_it_works() {
             job
         };
         assert_eq!(absorbed(&disk, Rules::Work, &[nobody(words(3, 7, Some("c")))]).1.unsettled, 1);
-        assert_eq!(shown(&disk), ["a", "b", "c"], "in quarantine nobody is asked");
+        assert_eq!(shown(&disk), ["a", "b", "c"], "a quarantined resolver is not called");
         assert_eq!(absorbed(&disk, Rules::Work, &[words(1, 8, Some("a"))]).1.unsettled, 0);
         assert_eq!(shown(&disk), ["a b c"]);
     }
 }
 
 #[test]
-fn what_a_damaged_record_would_have_said_is_not_left_out() {
+fn a_write_is_refused_if_the_value_to_merge_with_is_damaged() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
-    // Only its outline is remembered.
+    // Keep the cached metadata, so that the damage shows only when the value is read.
     let outline = Outlines::get(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
     disk.damage(&words(1, 5, None).key);
     Outlines::put(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS), outline);
@@ -119,7 +119,7 @@ fn what_a_damaged_record_would_have_said_is_not_left_out() {
 }
 
 #[test]
-fn a_candidate_is_told_of_conflicts_with_their_values() {
+fn a_shadow_resolver_receives_conflicts_with_their_values() {
     let disk = Disk::default();
     let shadows = [(WORDS, Shadow { active: WORDS_CODE, candidate: UNION_CODE, runs: true })].into();
     let jobs = [words(1, 5, Some("a")), words(2, 6, Some("b"))];
@@ -132,7 +132,7 @@ fn a_candidate_is_told_of_conflicts_with_their_values() {
 }
 
 #[test]
-fn without_room_for_the_resolver_a_write_is_refused_as_busy_and_changes_nothing() {
+fn without_resolver_capacity_a_write_is_refused_and_changes_nothing() {
     let disk = Disk::default();
     absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
     let write = [words(2, 6, Some("b"))];
