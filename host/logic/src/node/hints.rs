@@ -1,10 +1,12 @@
-//! Hinted handoff: what this node owes to owners that did not take a write, and how it pays (DDIA chapter 5; the Dynamo
-//! paper, 4.6).
+//! Hinted handoff: stores the writes that owners missed, and delivers them later (DDIA chapter 5; the Dynamo paper,
+//! 4.6).
 //!
-//! The hints lie in the store ([`crate::replica::hint`]); here are only counts, and the window of those that are on their way.
-//! A hint is paid when the owner holds it durably. One that can't be kept, or that can't be paid, is dropped: the place
-//! is remembered as needing sync, and anti-entropy mends it. A hint that counted towards a quorum is a promise: it is
-//! refused where there is no room, and otherwise stays until an owner of the key holds it.
+//! The hints are in the store ([`crate::replica::hint`]). Memory holds only their counts and the window of hints in
+//! flight. A hint is delivered when the owner has stored it durably. A hint that cannot be stored or delivered is
+//! dropped. Its partition is then recorded in [`NeedsSync`], and anti-entropy repairs it.
+//!
+//! A hint that counts towards a sloppy quorum is never dropped silently. It is refused if there is no space, and
+//! otherwise stays until an owner of the key has stored it.
 
 mod delivery;
 mod sloppy;
@@ -20,76 +22,78 @@ use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// Where writes are missing that no hint stands for.
+/// The partitions in which owners lack writes whose hints were dropped. Anti-entropy must repair them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NeedsSync {
     /// Owner, partition, and the epoch of the writes.
     pub places: BTreeSet<(NodeId, PartitionId, Epoch)>,
-    /// More places than could be remembered: everything needs sync.
+    /// `places` overflowed, so all partitions need anti-entropy.
     pub everything: bool,
 }
 
-/// No fewer go out to an owner that is busy, so that those that it never takes do not keep back the rest.
+/// The smallest window for a busy owner. Hints that it always refuses must not block the others.
 const WINDOW_MIN: usize = 8;
 
-/// What goes on with one owner's hints.
+/// The state of the delivery to one owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// Nothing, not before a moment.
+    /// No delivery runs. The next one starts at `HintQueue::at` or later.
     #[default]
     Idle,
-    /// The store reads the next ones.
+    /// The store reads the next window of hints.
     Loading,
-    /// They are on their way.
+    /// A window of hints is in flight.
     Sent,
-    /// The owner is no member any more: the store removes them.
+    /// The owner has left the cluster, and the store removes its hints.
     Forgetting,
 }
 
-/// What is remembered of a hint while the store or the owner has it in hand.
+/// The part of a hint that stays in memory while the hint is being stored or delivered.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     id: HintId,
     bytes: u64,
+    /// The hint counted towards a sloppy quorum.
     counted: bool,
 }
 
-/// Who waits for a hint to be kept.
+/// The write that waits until a hint is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum KeepFor {
-    /// Nobody: what can't be kept is dropped.
+    /// No write waits. The hint is dropped if it cannot be stored.
     Nobody,
-    /// A write of this node, which stands in for the owner.
+    /// A write that this node coordinates. This node is also its fallback node.
     Own(Tag),
-    /// A write of that node, for which this node stands in for the owner.
+    /// A write that a peer coordinates. This node is its fallback node.
     Peer { node: NodeId, tag: Tag },
 }
 
-/// One owner's hints.
+/// The delivery state of the hints for one owner.
 #[derive(Debug, Default)]
 struct Debt {
     owed: HintCount,
     phase: Phase,
-    /// Idle: when to go on. Sent: when to stop waiting for answers.
+    /// In `Idle`, when to continue. In `Sent`, when to stop waiting for answers.
     at: MonoUs,
-    /// Where the pass through the hints is.
+    /// The cursor of the current pass: the last hint that was loaded.
     after: Option<HintId>,
+    /// The hints in flight.
     sent: BTreeMap<Tag, Kept>,
-    /// Answered, to be removed from the store.
+    /// Hints that were delivered or dropped, and must still be removed from the store.
     settled: Vec<Kept>,
-    /// Something of this window was refused or lost: there is a pause, and another pass.
+    /// A hint of this window was refused or lost. Delivery pauses, and another pass follows.
     pause: bool,
-    /// Changes that the store has not confirmed.
+    /// The number of unfinished jobs that add or remove hints.
     changing: usize,
-    /// Some were kept since the store was last asked for the next ones: it may not have seen those.
+    /// Hints were added after the last load started, so that load may have missed them.
     grown: bool,
-    /// Some of this window were refused because the owner is busy.
+    /// The owner refused a hint of this window with `Busy`.
     busy: bool,
-    /// How many may go out at once, of an owner that was busy lately; zero: as many as ever.
+    /// The reduced window size for an owner that was busy recently. Zero means the full window.
     window: usize,
 }
 
-/// What a job of the store was for.
+/// The purpose of a hint job.
 #[derive(Debug)]
 enum For {
     Count,
@@ -99,24 +103,26 @@ enum For {
     Forget(NodeId),
 }
 
+/// The progress of counting, at startup, the hints that are already in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Counted {
     #[default]
     No,
     Asked,
-    /// The store could not: again at this moment.
+    /// Counting failed, and is retried at this time.
     Again(MonoUs),
     Yes,
 }
 
-/// All hints of this node.
+/// The in-memory state of hinted handoff.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
     debts: BTreeMap<NodeId, Debt>,
     bytes: u64,
     counted: Counted,
     jobs: BTreeMap<JobId, For>,
-    /// Whose hint went out under which tag, and to whom: the same, unless it owns the key no more.
+    /// For each hint in flight: the owner that it was stored for, and its receiver. They differ if that owner has lost
+    /// the partition.
     tags: BTreeMap<Tag, (NodeId, NodeId)>,
     needs_sync: NeedsSync,
 }
@@ -132,11 +138,12 @@ impl Hints {
         self.debts.iter().filter_map(due).chain(count).min()
     }
 
-    /// Work that the store has not answered.
+    /// The number of unfinished hint jobs.
     pub(crate) fn jobs(&self) -> usize {
         self.jobs.len()
     }
 
+    /// Subtracts a hint from the counts.
     fn forget(&mut self, owner: NodeId, Kept { bytes, counted, .. }: Kept) {
         let Some(debt) = self.debts.get_mut(&owner) else { return };
         debt.owed.count = debt.owed.count.saturating_sub(1);
@@ -148,17 +155,17 @@ impl Hints {
 }
 
 impl Node {
-    /// What this node owes to other owners, for people.
+    /// The number and size of the pending hints for each owner, for status output.
     pub fn hints(&self) -> impl Iterator<Item = (NodeId, HintCount)> + '_ {
         self.hints.debts.iter().filter(|(_, debt)| debt.owed.count > 0).map(|(owner, debt)| (*owner, debt.owed))
     }
 
-    /// Places where writes are missing that no hint stands for; they are not told twice.
+    /// Returns the partitions whose hints were dropped since the last call.
     pub fn take_needs_sync(&mut self) -> NeedsSync {
         core::mem::take(&mut self.hints.needs_sync)
     }
 
-    /// Bounded by [`crate::model::limits::Limits::needs_sync_max`].
+    /// Records a partition for anti-entropy, up to [`crate::model::limits::Limits::needs_sync_max`] entries.
     fn note_needs_sync(&mut self, place: (NodeId, PartitionId, Epoch)) {
         let NeedsSync { places, everything } = &mut self.hints.needs_sync;
         if places.len() < self.limits.needs_sync_max || places.contains(&place) {
@@ -179,18 +186,19 @@ impl Node {
         step.out.push(Effect::Disk(Job::Hint(HintJob { job, work })));
     }
 
-    /// A write is over: whoever does not hold it and would take it is owed a hint.
+    /// Stores hints for a finished write: one for each owner that neither acknowledged it nor refused it permanently.
     pub(crate) fn owe(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        // Without an ack the version may be nowhere, and the client was told so, unless it was told that nobody knows.
+        // A write that failed without any acknowledgement leaves no hints. After a timeout it does: its outcome is
+        // unknown.
         let unacked = op.holders() == 0 && after != After::Deadline;
         if unacked || op.is_nameless() || op.owed().next().is_none() {
             return;
         }
         let (key, version, past) = (op.key.clone(), op.version.clone(), op.past.clone());
-        // Our own disk still does what it was asked, unless it refused.
+        // An unanswered local write will still complete, so it needs no hint.
         let still = op.unanswered().any(|o| o == self.me);
-        // Who has left is owed nothing: what is removed of his hints is all that there will be.
+        // A removed member gets no hint, because the removal of its hints may already have run.
         let takes = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
         let owed: Vec<NodeId> = op.owed().filter(takes).collect();
         for owner in owed {
@@ -204,7 +212,7 @@ impl Node {
         }
     }
 
-    /// Keeps a hint, if there is room.
+    /// Starts the job that stores a hint. Fails if the hints or their jobs have reached their limit.
     pub(crate) fn keep_hint(
         &mut self,
         step: &mut Step<'_>,
@@ -255,7 +263,7 @@ impl Node {
         }
     }
 
-    /// Work on the hints is done.
+    /// Handles the outcome of a hint job.
     pub(crate) fn hinted(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
         let Some(whose) = self.hints.jobs.remove(&job) else { return };
         match (whose, outcome) {
@@ -268,13 +276,13 @@ impl Node {
             (For::Load(owner), _) => self.rest(step, owner),
             (For::Drop(owner, ids), outcome) => {
                 self.changed(owner);
-                // Where the store could not, they are there still, and go out once more.
+                // If the store failed to remove the hints, they are delivered again.
                 if outcome == HintOutcome::Done {
                     ids.into_iter().for_each(|kept| self.hints.forget(owner, kept));
                 }
             }
             (For::Forget(owner), HintOutcome::Forgotten { more: false }) => self.forgotten(step, owner),
-            // And so on, unless the store can't: then when the roster changes, or this node starts.
+            // Continue with the next batch. After a failure, the next cluster state or a restart resumes the removal.
             (For::Forget(owner), HintOutcome::Forgotten { more: true }) => {
                 self.hint_job(step, For::Forget(owner), HintWork::Forget { owner });
             }
@@ -292,7 +300,7 @@ impl Node {
         }
     }
 
-    /// What the store holds from the process before: whatever was kept since came after it was counted.
+    /// Adds the hints that the previous process left in the store. Hints of this process were stored after the count.
     fn hints_counted(&mut self, step: &mut Step<'_>, counts: BTreeMap<NodeId, HintCount>) {
         self.hints.counted = Counted::Yes;
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {
@@ -306,7 +314,8 @@ impl Node {
         self.hints_of_members(step);
     }
 
-    /// The roster is known, or changed: hints of nodes that left are removed, once those of them that counted are paid.
+    /// Counts the stored hints if that is still to do, and removes the hints of members that have left. Hints that
+    /// counted towards a quorum are delivered first.
     pub(crate) fn hints_of_members(&mut self, step: &mut Step<'_>) {
         if self.hints.counted == Counted::No {
             self.hints.counted = Counted::Asked;
@@ -336,7 +345,7 @@ impl Node {
         }
     }
 
-    /// Nothing is on its way, and nothing is owed.
+    /// Whether no hint is pending or in flight.
     #[cfg(test)]
     pub(crate) fn owes_nothing(&self) -> bool {
         let Hints { debts, bytes, jobs, tags, .. } = &self.hints;

@@ -19,7 +19,7 @@ pub(crate) enum JobFor {
         node: NodeId,
         tag: Tag,
     },
-    /// The poll of a watcher, for which this node stores versions that it lacked.
+    /// The poll of a watcher. The job stores versions that this node lacked.
     Watch(Tag),
     /// An anti-entropy session, whichever owner started it.
     Sync(Tag),
@@ -93,6 +93,8 @@ impl Node {
         job
     }
 
+    /// Routes the outcome of a finished disk job. For a peer's request, this sends the answer, such as the
+    /// acknowledgement of a write.
     pub(crate) fn job_done(&mut self, step: &mut Step<'_>, Done { job, outcome, changed, damaged }: Done) {
         if let Some(key) = damaged {
             self.scrub_met(step, &key);
@@ -101,7 +103,7 @@ impl Node {
             self.log_change(step, key);
         }
         let whose = self.jobs.remove(job);
-        // A job that is not registered has ended before, and is ignored.
+        // `origin` is `None` for a job that has already ended, and for hint jobs, which `hints` tracks itself.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);

@@ -1,14 +1,28 @@
-//! One node: composes the operations, the owner's side and the membership into one state machine.
+//! The state machine of one node: [`Node`] combines the coordinator, the replica, hinted handoff and background work.
 //!
-//! [`Node::step`] takes one [`Input`] and appends [`Effect`]s. Equal inputs at equal times from an equal seed give
-//! equal effects. `coordinate` is the side that serves clients, `check` what it refuses at once, `linger` what is left
-//! to do after the reply, `repair` what reads mend, `hints` what owners are owed, `sloppy` who stands in for them,
-//! `table` whom both ask, `forward` what is handed to an owner, `guest` what code of keyspaces is asked, `own` the side
-//! that holds partitions, `read` single keys, `list` pages of keys, `watch` their changes, `moves` how partitions come
-//! and go, `clocks` whether this node's clock and the others' are right.
+//! [`Node::step`] takes one [`Input`] and appends [`Effect`]s. It does no I/O. The same inputs, times and seed always
+//! give the same effects.
 //!
-//! Background activities: `scrub` reads the disk to find damaged records, `anti_entropy` compares partitions with their
-//! other owners, `tombstone_gc` removes tombstones. Each lists in one place what it has to do and when: see `agenda`.
+//! The four main parts each add methods to [`Node`]:
+//!
+//! - `requests`: the coordinator. It checks and routes client requests, and runs quorum reads and writes.
+//! - `owner`: the replica. It serves the reads and writes that coordinators send for this node's partitions.
+//! - `hints`: hinted handoff and sloppy quorums, for owners that miss a write.
+//! - `background`: anti-entropy, scrub, partition moves and tombstone GC.
+//!
+//! The other modules support these parts. `peers` dispatches messages from other nodes, and `jobs` dispatches the
+//! results of disk jobs. `placement` chooses the owners for a request. `clocks` issues timestamps and detects clock
+//! skew. `serial` allocates ids, and `stats` holds the counters.
+//!
+//! # The path of a put
+//!
+//! 1. `requests::dispatch` checks the request. If this node does not own the key, it forwards the request to an owner.
+//! 2. `requests::write` creates the version, and sends it to all N owners.
+//! 3. On each owner, `owner` checks the write and starts a disk job. When the job is done, `jobs` acknowledges the
+//!    write.
+//! 4. `requests::write` counts the acknowledgements, and replies to the client when it has W of them.
+//! 5. `requests::linger` waits briefly for the other owners. `hints` stores a hint for each owner that missed the
+//!    write.
 
 mod serial;
 mod stats;
@@ -57,37 +71,35 @@ use requests::read_repair::Repairs;
 use serial::Serial;
 pub use stats::{Cause, Figures, HintDropped, Load};
 
-/// What a node is made of, besides what the world tells it later.
+/// The arguments of [`Node::new`].
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// Who it is.
+    /// The id of this node.
     pub me: NodeId,
-    /// The random name of this opening of the data directory: the epoch log grants the incarnation to it.
+    /// Random id of this start on the data directory. The epoch log grants an incarnation to one boot id.
     pub opening: u128,
-    /// Its bounds.
     pub limits: Limits,
-    /// Gossip's settings.
     pub gossip: GossipSettings,
     /// Seed of all randomness.
     pub seed: u64,
-    /// What [`crate::replica::scrub::unsure`] says of its disk.
+    /// Keys that scrub restored and has not yet compared with the other owners, from [`crate::replica::scrub::unsure`].
     pub unsure: Vec<Key>,
 }
 
-/// Who waits for an operation.
+/// The receiver of an operation's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Waiter {
     /// A client of this node.
     Client(Ticket),
-    /// Another node, whose client asked there.
+    /// The node that forwarded the request of its client.
     Peer { node: NodeId, tag: Tag },
-    /// A batch of this node.
+    /// A batch on this node. The operation is one of its items.
     Item { batch: Tag, item: u32 },
-    /// An operation of this node that asks the keyspace's code, whose read it is.
+    /// A [`PluginOp`] on this node. The operation is its quorum read.
     Guest(Tag),
-    /// The poll of a watcher, whose page it is.
+    /// The poll of a watcher. The operation reads its page of changes.
     Watch(Tag),
-    /// Everybody has a reply; the operation stays for the answers of late owners.
+    /// The reply was already sent. The operation lingers to collect the answers of slow owners.
     Nobody,
 }
 
@@ -99,10 +111,12 @@ pub(crate) type Client = (Waiter, MonoUs);
 pub(crate) struct Op {
     waiter: Waiter,
     deadline: MonoUs,
+    /// The memory that the operation counts towards the node's limit.
     bytes: usize,
     kind: Kind,
 }
 
+/// The type of an operation, with its state.
 #[derive(Debug)]
 pub(crate) enum Kind {
     Write {
@@ -113,75 +127,100 @@ pub(crate) enum Kind {
     List(Box<ListOp>),
     Watch(Box<requests::watch::WatchOp>),
     Batch(BatchOp),
-    /// For the keyspace's code, while its read is under way or the code thinks.
+    /// A request that needs the keyspace's plugin. It waits for its quorum read or for the plugin.
     Guest(GuestOp),
-    /// A retry of an operation on a data type, while the owners are asked about earlier attempts.
+    /// A retry of an operation on a data type. It waits for the owners to report on earlier attempts.
     Recall(RecallOp),
-    /// Handed to an owner; a read may be handed to another one if the link breaks.
+    /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
         to: NodeId,
         request: Request,
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
-        /// That owner was asked for it before, and knows what became of it.
+        /// This owner already got an earlier attempt of the request, and knows its outcome.
         again: bool,
     },
 }
 
-/// What can't be done now, but will be soon, is tried again after this part of a usual pause: because another node is
-/// busy, say, or in another epoch.
+/// Divides the normal retry pause if the obstacle is short-lived, such as a peer that is busy or in another epoch.
 const SOON: u64 = 8;
 
-/// See the module's own words.
+/// One member of the cluster, as a deterministic state machine without I/O.
+///
+/// A node coordinates client requests, serves the partitions that it owns, and repairs them in the background. Its
+/// driver (the event loop, or a simulator) passes each input to [`Self::step`] and carries out the effects in order.
+/// The driver also sends [`Input::Tick`] at the time that [`Self::next_wake`] returns.
 #[derive(Debug)]
 pub struct Node {
     me: NodeId,
+    /// Random id of this start on the data directory.
     opening: u128,
     limits: Limits,
     gossip: GossipSettings,
+    /// Seed of all randomness.
     seed: u64,
+    /// The latest cluster state from the epoch log: members, keyspaces and the ring.
     state: Arc<State>,
+    /// Digests of the current and the previous ring, to detect a peer with a different ring.
     tables: table::Digests,
+    /// Zero until the epoch log grants an incarnation to `boot_id`. Until then this node coordinates no writes.
     incarnation: Incarnation,
+    /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
+    /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dots: u64,
+    /// The source of tags, job ids and random numbers.
     serial: Serial,
+    /// The operations that this node coordinates. Their messages carry the tag, and the answers return it.
     ops: BTreeMap<Tag, Op>,
+    /// The memory of the operations in `ops` that have not replied yet.
     ops_bytes: usize,
-    /// Operations in `ops` that wait for late owners only, and the bytes of those: not part of `ops_bytes`.
+    /// The number of operations in `ops` that have replied, and only wait for slow owners.
     lingering: usize,
+    /// The memory of the lingering operations. It is not part of `ops_bytes`.
     lingering_bytes: usize,
+    /// The deadline of each operation in `ops`, earliest first.
     deadlines: BTreeSet<(MonoUs, Tag)>,
-    /// When reads ask everybody, and sloppy writes take silent owners for absent. Finished ones stay until their time.
+    /// When a slow read asks all owners, or a slow sloppy write turns to fallback nodes. The entry of a finished
+    /// operation stays until it is due.
     hedges: BTreeSet<(MonoUs, Tag)>,
-    /// How long recent reads took.
+    /// The latencies of recent reads. They set the delay before a read is hedged.
     latencies: Latencies,
+    /// The unfinished disk jobs, except those of hinted handoff.
     jobs: Jobs,
+    /// The link, the clock offset and the feature level of each peer.
     peers: BTreeMap<NodeId, Peer>,
+    /// The failure detector (SWIM gossip). `None` until this node has an incarnation.
     membership: Option<Membership>,
+    /// The request ids of recent writes and their outcomes, to deduplicate retries.
     memory: Memory,
-    /// Owners to whom operations on data types were handed: sent again, they go there again.
+    /// The owner that each recent operation on a data type was forwarded to. It identifies and routes retries.
     handed: Handed,
+    /// Keeps an operation on a data type from being applied twice when it is retried through another node.
     claims: Claims,
-    /// Operations that wait for an epoch that other owners have reached already.
+    /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
+    /// epoch.
     awaiting_epoch: BTreeMap<Tag, Epoch>,
-    /// See [`Node::take_forked`].
+    /// Peers that had a different ring in the same epoch. [`Node::take_forked`] drains the set.
     forked: BTreeSet<NodeId>,
-    /// Messages from an epoch that this node has not reached yet.
+    /// Requests of peers from an epoch that this node has not reached yet. They are served when it does.
     early: VecDeque<(NodeId, Message)>,
-    /// Bytes of the values in them.
+    /// The total size of the values in `early`.
     early_bytes: usize,
+    /// The read repairs in flight.
     repairs: Repairs,
+    /// The state of hinted handoff.
     hints: Hints,
     figures: Figures,
     anti_entropy: background::anti_entropy::AntiEntropy,
     scrub: background::scrub::Scrubber,
     moves: background::moves::Moves,
     gc: background::tombstone_gc::TombstoneGc,
+    /// The change log, and the polls of watchers that wait for it.
     watches: requests::watch::Watches,
 }
 
-/// What a step needs besides its input: bundled so that helpers stay readable.
+/// The context of one [`Node::step`]: the time, the conflict resolver and the list of effects.
 pub(crate) struct Step<'a> {
     now: Now,
     resolve: &'a dyn Resolve,
@@ -189,8 +228,8 @@ pub(crate) struct Step<'a> {
 }
 
 impl Node {
-    /// A node that knows nothing yet. It serves once [`Input::Cluster`] brings a ring, and coordinates writes once the
-    /// epoch log has granted its incarnation.
+    /// Creates a node without cluster state. It serves requests once [`Input::Cluster`] brings a ring. It coordinates
+    /// writes once the epoch log has granted its incarnation.
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
         let memory = Memory::new(options.limits.request_ids_max);
@@ -207,7 +246,7 @@ impl Node {
             incarnation: Incarnation(0),
             clock: Clock::default(),
             dots: 0,
-            // Every opening counts from a place of its own: an owner may still answer what the process before asked.
+            // Each boot starts at a random tag, because owners may still answer requests of the previous process.
             serial: Serial::new((options.opening as u64) >> 1, options.seed),
             ops: BTreeMap::new(),
             ops_bytes: 0,
@@ -237,7 +276,7 @@ impl Node {
         }
     }
 
-    /// Takes one input; effects are appended to `out` in the order in which they must happen.
+    /// Handles one input. Appends the effects to `out` in the order in which they must happen.
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
         let mut step = Step { now, resolve, out };
         match input {
@@ -257,7 +296,7 @@ impl Node {
         }
     }
 
-    /// When [`Input::Tick`] is due, if ever. Early ticks do no harm.
+    /// The time at which the next [`Input::Tick`] is due, if any. An early tick is harmless.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonoUs> {
         let deadline = self.deadlines.first().map(|(at, _)| *at);
@@ -273,32 +312,32 @@ impl Node {
             .min()
     }
 
-    /// This node's hybrid clock: it rides on every frame.
+    /// This node's hybrid logical clock. Every frame to a peer carries it.
     #[must_use]
     pub fn clock(&self) -> Hlc {
         self.clock.latest()
     }
 
-    /// Granted by the epoch log to this opening; zero before.
+    /// The incarnation that the epoch log granted to this boot. Zero until then.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// True when the epoch log granted this node's place to a later opening: this process must stop.
+    /// Whether the epoch log has admitted a later boot of this node, or removed the node. This process must then stop.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         let member = self.state.members.get(&self.me);
         self.incarnation.0 != 0 && member.is_none_or(|m| m.opening != self.opening)
     }
 
-    /// Operations that this node coordinates now and that somebody waits for.
+    /// The number of operations that this node coordinates and that have not replied yet.
     #[must_use]
     pub fn operations(&self) -> usize {
         self.ops.len() - self.lingering
     }
 
-    /// What it holds of work under way.
+    /// A snapshot of the work in progress.
     #[must_use]
     pub fn load(&self) -> Load {
         Load {
@@ -315,7 +354,7 @@ impl Node {
         }
     }
 
-    /// Figures since the start.
+    /// The counters since the process started.
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.figures
@@ -330,10 +369,11 @@ impl Node {
         Dot { node: self.me, incarnation: self.incarnation, counter: self.dots }
     }
 
+    /// Adopts a new cluster state, notifies each part of the node, and resumes the work that waited for its epoch.
     fn cluster(&mut self, step: &mut Step<'_>, state: Arc<State>) {
         let before = core::mem::replace(&mut self.state, state);
         self.tables.learn(&self.state);
-        // Whoever is no member any more has no say about our clock.
+        // Removed and dead members no longer count in the check of this node's clock.
         for (_, left) in self.peers.iter_mut().filter(|(peer, _)| !self.state.has_living(**peer)) {
             left.heard = None;
         }
@@ -357,7 +397,7 @@ impl Node {
         for (from, message) in core::mem::take(&mut self.early) {
             self.asked(step, from, message);
         }
-        // Until this node is in their epoch too, owners would refuse them once more.
+        // Restart only the operations whose epoch this node has reached. Owners would refuse the others again.
         let reached = self.awaiting_epoch.extract_if(.., |_, epoch| *epoch <= self.state.epoch);
         for (tag, _) in reached.collect::<Vec<_>>() {
             self.go_on(step, tag);
@@ -367,6 +407,7 @@ impl Node {
         self.gc_tick(step);
     }
 
+    /// Runs all timers that are due.
     fn tick(&mut self, step: &mut Step<'_>) {
         if let Some(membership) = &mut self.membership {
             let mut datagrams = Vec::new();
@@ -379,7 +420,7 @@ impl Node {
         self.watch_tick(step.now.mono_us);
         self.hints_tick(step);
         self.scrub_tick(step);
-        // Some partition is always due where there are many, so the others come first.
+        // With many partitions anti-entropy always has work due, so moves and tombstone GC go first.
         self.moves_tick(step);
         self.gc_tick(step);
         self.sync_tick(step);

@@ -1,4 +1,6 @@
-//! The side of a node that holds partitions: what peers may ask of it.
+//! The node as a replica: checks the reads and writes that coordinators send, and starts disk jobs for them.
+//!
+//! A refusal is sent at once. Otherwise [`Node::job_done`] sends the answer when the disk job ends.
 
 use super::table::Compared;
 use super::{JobFor, Node, Step};
@@ -14,7 +16,7 @@ use crate::protocol::page::PageAsk;
 use alloc::vec::Vec;
 
 impl Node {
-    /// A peer asks for a write or a read of a record of ours.
+    /// Serves a write, a read, a page or a hint from a coordinator, after checking its epoch and its ring digest.
     pub(crate) fn asked(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let (epoch, table) = match &message {
             Message::Write { version, fresh, table, .. } => (version.epoch, fresh.then_some(*table)),
@@ -22,14 +24,14 @@ impl Node {
             Message::Read { epoch, table, .. } | Message::List { epoch, table, .. } => (*epoch, Some(*table)),
             _ => return,
         };
-        // It knows a configuration that we are about to hear of: the message waits for it.
+        // The coordinator is in an epoch that this node will reach soon. The message waits until then.
         if epoch > self.state.epoch {
             self.early(step, from, message);
             return;
         }
         match table.filter(|_| self.takes(epoch)).map_or(Compared::Same, |table| self.tables.compare(epoch, table)) {
             Compared::Same => {}
-            // The tables may have changed since: whoever asks looks at them again.
+            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
             Compared::Unknown => return self.decline(step, from, &message, None),
             Compared::Other => {
                 self.meets_fork(from);
@@ -51,7 +53,7 @@ impl Node {
                         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
-                    // It was an owner, or there was such a keyspace, when this was sent: the coordinator looks again.
+                    // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
                     Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.state.epoch => {
                         ReadOutcome::StaleEpoch { current: self.state.epoch }
                     }
@@ -65,6 +67,7 @@ impl Node {
         }
     }
 
+    /// Queues a message until this node reaches its epoch. Answers `Busy` if the queue is full.
     fn early(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let bytes = match &message {
             Message::Write { version, .. } | Message::Keep { version, .. } => version.value_bytes(),
@@ -79,7 +82,7 @@ impl Node {
         }
     }
 
-    /// Refuses what a peer asks, or says that this node is in another epoch.
+    /// Refuses a peer's request with `refused`, or with `StaleEpoch` if that is `None`.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
@@ -99,7 +102,7 @@ impl Node {
         }
     }
 
-    /// A peer wants a page of our records.
+    /// Starts the disk job that reads a page for a coordinator, or refuses the request.
     fn list_asked(&mut self, step: &mut Step<'_>, from: NodeId, (tag, epoch): (Tag, Epoch), ask: PageAsk) {
         let current = self.state.epoch;
         let outcome = match self.admit_at(ask.span.keyspace, ask.span.partition) {
@@ -110,18 +113,19 @@ impl Node {
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
-            // It was an owner, or there was such a keyspace, when this was sent: the coordinator looks again.
+            // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
             Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
             Err(refused) => PageOutcome::Refused(refused),
         };
         self.send(step, from, Message::Listed { tag, outcome });
     }
 
-    /// Whether a client's read or write of that epoch is still taken: a coordinator may be one step behind.
+    /// Whether owners still accept client reads and writes from `epoch`. A coordinator may be one epoch behind.
     pub(crate) fn takes(&self, epoch: Epoch) -> bool {
         epoch.0.saturating_add(1) >= self.state.epoch.0
     }
 
+    /// Starts the disk job for a peer's write, or refuses the write.
     fn write_asked(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, asked: WriteAsked) {
         let late = self.late(&asked);
         let verdict = if asked.fresh && !self.takes(asked.version.epoch) {
@@ -135,7 +139,7 @@ impl Node {
         } else {
             let current = self.state.epoch;
             self.admit(&asked.key).map_err(|refused| match refused {
-                // It was an owner, or there was such a keyspace, when this was sent: the coordinator looks again.
+                // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
                 Refused::NotOwner | Refused::UnknownKeyspace if asked.fresh && asked.version.epoch < current => {
                     WriteOutcome::StaleEpoch { current }
                 }
@@ -148,23 +152,24 @@ impl Node {
         }
     }
 
-    /// What is said to a peer's write that comes too late: what it belongs to is closed.
+    /// Returns the refusal for a write whose epoch or timestamp tombstone GC has closed. Storing such a write could
+    /// bring back a deleted value.
     fn late(&self, asked: &WriteAsked) -> Option<WriteOutcome> {
-        // As a process that has just started it may have forgotten what is closed.
+        // A process that has just started may not know yet which epochs are closed.
         if !self.knows_purged() || !asked.fresh && self.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = asked.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&asked.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &asked.version, causal);
-        // A fresh one is of an epoch that is taken: its stamp is too low, and it is stamped again.
+        // The epoch of a fresh write was accepted, so only its timestamp is too low. The coordinator picks a later one.
         closed.then(|| match asked.fresh {
             true => WriteOutcome::StaleStamp { latest: self.stamp_floor(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
         })
     }
 
-    /// Whether a record is ours to hold, and how its versions supersede one another.
+    /// Checks that this node owns `key` and can start a disk job for it. Returns the conflict policy of the keyspace.
     pub(crate) fn admit(&mut self, key: &Key) -> Result<Policy, Refused> {
         if key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
             self.figures.nonsense += 1;
@@ -190,22 +195,25 @@ impl Node {
         (key.keyspace, key.place(self.state.partition_bits).partition)
     }
 
-    /// Whether our own disk can't take or show anything of this keyspace and partition now.
+    /// Whether the local store refuses jobs for this partition now: its queue is full, or the partition is being
+    /// dropped.
     pub(crate) fn is_closed_for(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
         self.disk_is_busy() || self.moves.drops(partition, self.state.copies_max(keyspace))
     }
 
-    /// Whether as many jobs wait for our disk as may, whoever they are for.
+    /// Whether the disk jobs for clients, of this node and of its peers, have reached their limit.
     pub(crate) fn disk_is_busy(&self) -> bool {
         self.jobs.for_clients() >= self.limits.disk_jobs_max
     }
 
+    /// Starts a write job on the local store. The caller has already checked the write.
     pub(crate) fn write_here(&mut self, step: &mut Step<'_>, whose: JobFor, asked: WriteAsked, policy: Policy) {
         let WriteAsked { key, version, past, fresh, ordered, durability, replaces, beside, apply, receipt } = asked;
         if fresh {
             self.sync_noted(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // Nobody but its coordinator has a version without a name. The clock moved for this write alone.
+        // Only the coordinator has a version that lacks a dot. Its clock has just advanced for this write, so the
+        // reading is unique.
         let mint = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.job(whose);
         self.jobs.note_value(job, version.value_bytes());
@@ -215,33 +223,36 @@ impl Node {
         step.out.push(Effect::Disk(Job::Write(job)));
     }
 
+    /// Starts a read job on the local store, for an operation that this node coordinates.
     pub(crate) fn read_here(&mut self, step: &mut Step<'_>, tag: Tag, key: Key, want: Want) {
         let job = self.job(JobFor::Own(tag));
         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
     }
 }
 
-/// The body of a [`Message::Write`].
+/// A write for one owner: the body of a [`Message::Write`], plus options that only local writes use.
 pub(crate) struct WriteAsked {
     pub(crate) key: Key,
     pub(crate) version: Version,
+    /// The dots that the version supersedes.
     pub(crate) past: Context,
+    /// Set for a client's write, which the owner refuses if it has a later timestamp. Not set for repairs and hints.
     pub(crate) fresh: bool,
-    /// A majority of the replicas stored the fresh write with its timestamp: it is merged, also below a later one.
+    /// A majority of the replicas has stored this timestamp, so the owner merges the write even if it has a later one.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
-    /// See [`WriteJob::replaces`]; no peer can ask for it.
+    /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
     pub(crate) replaces: bool,
-    /// See [`WriteJob::beside`]; no peer can ask for it.
+    /// Dots that must already be stored ([`WriteJob::beside`]). Local writes only.
     pub(crate) beside: Vec<Dot>,
-    /// See [`WriteJob::apply`]; no peer can ask for it.
+    /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
-    /// See [`WriteJob::receipt`].
+    /// Identifies the operation on a data type behind the version, to deduplicate retries.
     pub(crate) receipt: Option<ReceiptId>,
 }
 
 impl WriteAsked {
-    /// What a peer can ask for.
+    /// A write with all options off.
     pub(crate) fn plain(key: Key, version: Version, past: Context, fresh: bool, durability: Durability) -> Self {
         let (ordered, replaces, beside, apply, receipt) = (false, false, Vec::new(), None, None);
         Self { key, version, past, fresh, ordered, durability, replaces, beside, apply, receipt }

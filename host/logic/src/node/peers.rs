@@ -1,4 +1,4 @@
-//! What this node knows of its peers, and the entry of all that they send: messages, link changes and gossip.
+//! Tracks the state of each peer, and dispatches all input from peers: messages, link changes and gossip.
 
 use super::{Node, Step, Waiter};
 use crate::cluster::gossip::Membership;
@@ -11,22 +11,24 @@ use crate::protocol::request::Request;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-/// What a node knows of a peer from its frames.
+/// The state of a peer, as its link and its frames report it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) linked: bool,
-    /// Its wall clock minus ours when its last frame came, milliseconds.
+    /// The peer's wall clock minus this node's when the last frame arrived, in milliseconds.
     pub(crate) clock_offset_ms: i64,
-    /// Our clock minus our monotonic one at that moment, milliseconds; `None`: no frame came yet.
+    /// This node's wall clock minus its monotonic clock when the last frame arrived, in milliseconds. `None` before the
+    /// first frame.
     pub(crate) heard: Option<i64>,
-    /// The level that its release supports; `None`: it has not said.
+    /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,
     /// The link broke after the peer's last frame. The peer may have restarted with another release.
     pub(crate) may_have_restarted: bool,
 }
 
 impl Node {
-    /// The other members: alive by gossip, linked by stream, and their wall clock minus ours in milliseconds.
+    /// For each other member: its id, whether gossip considers it alive, whether it is linked, and its clock offset.
+    /// The offset is the member's wall clock minus this node's, in milliseconds.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, bool, bool, i64)> + '_ {
         self.state.members.keys().filter(|id| **id != self.me).map(|id| {
             let peer = self.peers.get(id).copied().unwrap_or_default();
@@ -34,7 +36,7 @@ impl Node {
         })
     }
 
-    /// The highest level that the release of another member supports, once it has said so.
+    /// The highest feature level that a peer's release supports. `None` until the peer reports it.
     #[must_use]
     pub fn level_of(&self, node: NodeId) -> Option<u32> {
         self.peers.get(&node)?.level
@@ -51,7 +53,7 @@ impl Node {
         self.level_of(node).is_some_and(|reported| reported < level)
     }
 
-    /// Members that seem dead now and did not when this was last asked, or the other way round: `true` means alive.
+    /// The members that gossip has declared dead or alive since the last call. `true` means alive.
     pub fn take_liveness_changes(&mut self) -> Vec<(NodeId, bool)> {
         self.membership.as_mut().map(Membership::take_changes).unwrap_or_default()
     }
@@ -64,16 +66,19 @@ impl Node {
         self.peers.get(&node).is_some_and(|p| p.linked)
     }
 
-    /// Sends where there is a link; what can't be sent is sent when the link comes up, as long as somebody waits. An
-    /// answer goes out in any case: whoever asks saw our stream arrive, perhaps before we heard that it is up.
+    /// Sends a message to a peer. Without a link a request is dropped, and [`Self::resend`] repeats it when the link is
+    /// up.
+    ///
+    /// An answer is always sent: the peer may have seen this node's stream before this node got the link event.
     pub(crate) fn send(&self, step: &mut Step<'_>, to: NodeId, message: Message) {
         if self.is_linked(to) || message.is_answer() {
             step.out.push(Effect::Send { to, message });
         }
     }
 
+    /// Dispatches a message from a peer, after observing the clocks in its frame.
     pub(crate) fn heard(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
-        // One that was declared dead may live, and know nothing of tables without it: what it holds counts for nothing.
+        // A member that was declared dead may still run, with an outdated ring. Its data must not count.
         if !self.state.has_living(from) {
             self.figures.nonsense += 1;
             return;
@@ -96,7 +101,7 @@ impl Node {
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
-                // Earlier releases do not say which connection it was.
+                // Earlier releases do not send the id of the client's connection.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, ..request };
                 self.ask(step, Waiter::Peer { node: from, tag }, request);
@@ -121,8 +126,7 @@ impl Node {
         self.hints_link(step, peer, up);
     }
 
-    /// A peer opened a new stream to this node. Answers that it sent into the old one may be lost, so whatever waits
-    /// for one asks again.
+    /// Handles a new stream from a peer. Answers on its old stream may be lost, so all open requests are sent again.
     pub(crate) fn arrived(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.resend(step, peer);
         self.sync_ask_again(step, peer);

@@ -1,45 +1,45 @@
-//! The node's counter: identifiers of questions and of disk jobs, and random draws.
+//! One counter that gives a node its message tags, its disk job ids and its random numbers.
 
 use crate::protocol::job::JobId;
 use crate::protocol::message::Tag;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Each identifier and each random draw takes the next number, so a later job has a greater identifier.
+/// Each id and each random number advances the counter, so a later job has a greater id.
 #[derive(Debug)]
 pub(crate) struct Serial {
     last: u64,
-    /// Seed of the random draws.
+    /// Seed of the random numbers.
     seed: u64,
 }
 
 impl Serial {
-    /// Counts from `start` on.
+    /// The first number is `start + 1`.
     pub(crate) const fn new(start: u64, seed: u64) -> Self {
         Self { last: start, seed }
     }
 
-    /// The last number that was taken.
+    /// The number that was allocated last.
     pub(crate) const fn last(&self) -> u64 {
         self.last
     }
 
-    /// No job that exists now has a greater identifier.
+    /// An upper bound for the ids of all existing jobs.
     pub(crate) const fn last_job(&self) -> JobId {
         JobId(self.last)
     }
 
-    /// Takes the next number.
+    /// Allocates the next number.
     pub(crate) fn take(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// For a new question to another node.
+    /// Allocates the tag of a request to a peer.
     pub(crate) fn tag(&mut self) -> Tag {
         Tag(self.take())
     }
 
-    /// For a new job of the disk.
+    /// Allocates the id of a disk job.
     pub(crate) fn job(&mut self) -> JobId {
         JobId(self.take())
     }

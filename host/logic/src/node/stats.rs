@@ -1,85 +1,85 @@
-//! What a node tells of its work in numbers.
+//! The counters and gauges that a node reports for metrics.
 
 use crate::cluster::gossip::Dropped;
 
-/// Figures since the start, for metrics.
+/// Counters since the process started, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Figures {
-    /// Writes sent again above a later stamp.
+    /// Writes that were sent again with a later timestamp.
     pub restamps: u64,
-    /// Requests handed to an owner.
+    /// Requests forwarded to an owner.
     pub forwards: u64,
-    /// Whole records asked for because digests differed, or because an owner did not give its own.
+    /// Full records requested because digests differed, or because an owner did not return its record.
     pub records_fetched: u64,
-    /// Reads whose answers were late, so that everybody was asked.
+    /// Slow reads that were hedged by asking all owners.
     pub hedges: u64,
-    /// Records that owners lacked and were sent, by [`Cause`]: of a read, one for each owner.
+    /// Records sent to owners that lacked them, by [`Cause`]. A read repair counts once per owner.
     pub repairs: [u64; Cause::ALL.len()],
-    /// The same, but left as they are, because as many repairs as are allowed were under way.
+    /// Read repairs that were skipped: too many were in flight, or the owner was unreachable or busy.
     pub repairs_dropped: u64,
-    /// Hints kept for owners that did not take a write.
+    /// Hints stored for owners that missed a write.
     pub hints_kept: u64,
-    /// Those of them that counted towards the quorum of a write.
+    /// Stored hints that counted towards a sloppy quorum.
     pub hints_counted: u64,
-    /// Nodes that were asked to stand in for an owner.
+    /// Requests to a fallback node to store a hint for an owner.
     pub stand_ins: u64,
-    /// Hints that their owner holds now.
+    /// Hints that were delivered and acknowledged.
     pub hints_replayed: u64,
-    /// Hints that nobody will get, by [`HintDropped`] reason.
+    /// Hints that were dropped without delivery, by [`HintDropped`] reason.
     pub hints_dropped: [u64; HintDropped::ALL.len()],
-    /// Messages that made no sense here: unknown nodes, keys out of bounds.
+    /// Invalid messages, such as those from unknown nodes or with oversized keys.
     pub nonsense: u64,
-    /// Questions of peers that were refused because their tables differ from ours in the same epoch.
+    /// Requests that were refused because the peer has a different ring in the same epoch.
     pub forks: u64,
-    /// Gossip datagrams that were dropped although their seal was right, by [`Dropped`] reason.
+    /// Gossip datagrams that had a valid MAC but were dropped, by [`Dropped`] reason.
     pub gossip_dropped: [u64; Dropped::ALL.len()],
 }
 
 /// The work in progress on a node, from [`Node::load`](super::Node::load). All counts are zero on an idle node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
-    /// Operations that it coordinates and that somebody waits for.
+    /// Operations that the node coordinates and that have not replied yet.
     pub operations: usize,
-    /// Operations that stay for the answers of late owners.
+    /// Operations that have replied, and only wait for slow owners.
     pub lingering: usize,
-    /// Bytes of keys and values that these hold.
+    /// The size of the keys and values in the operations that have not replied yet.
     pub operations_bytes: usize,
-    /// Deadlines that are set.
+    /// Pending deadlines of operations.
     pub deadlines: usize,
-    /// Jobs that its disk has not answered, but for comparisons and scrubbing, which go on for ever.
+    /// Unfinished disk jobs for clients. Background jobs are not counted, because that work never ends.
     pub jobs: usize,
-    /// Messages from an epoch that it has not reached.
+    /// Queued messages from an epoch that the node has not reached.
     pub early: usize,
-    /// Writes that wait for an epoch that other owners have reached.
+    /// Operations that wait for the node to reach the epoch of an owner.
     pub awaiting_epoch: usize,
-    /// Reads that may still ask everybody, and sloppy writes that may still take owners for absent.
+    /// Pending timers that hedge a slow read, or turn a slow sloppy write to fallback nodes.
     pub hedges: usize,
-    /// Repairs without an answer.
+    /// Read repairs in flight.
     pub repairs: usize,
-    /// Work on the hints that the store has not answered.
+    /// Unfinished disk jobs of hinted handoff.
     pub hint_jobs: usize,
 }
 
 /// Why a hint was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HintDropped {
-    /// As many bytes as are allowed are kept already.
+    /// The stored hints reached their size limit, or the hint jobs reached their count limit.
     NoRoom,
-    /// This node's store refused it, or the write was for this node's own disk, which refused it.
+    /// The local store refused the hint, or this node is itself the owner and its store refused the write.
     Store,
-    /// The bytes in the store are damaged.
+    /// The stored hint is corrupt.
     Damaged,
-    /// The owner refused it for a reason that does not pass.
+    /// The owner refused the hint permanently.
     Refused,
-    /// The owner left the cluster.
+    /// The owner left the cluster or lost the partition, or the keyspace was dropped.
     Removed,
 }
 
 impl HintDropped {
-    /// All reasons, in the order of the figures.
+    /// All reasons, in the order of [`Stats::hints_dropped`].
     pub const ALL: [Self; 5] = [Self::NoRoom, Self::Store, Self::Damaged, Self::Refused, Self::Removed];
 
-    /// For people and metrics.
+    /// The label in metrics and human-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -92,26 +92,26 @@ impl HintDropped {
     }
 }
 
-/// Why an owner was given something that it lacked.
+/// Why an owner was sent a record that it lacked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
-    /// A read found that a peer held other versions.
+    /// A read found that a peer had different versions.
     Stale,
-    /// A read found that a peer held nothing of the key.
+    /// A read found that a peer had no record of the key.
     Absent,
-    /// A read found that this node's own disk was behind.
+    /// A read found that this node's own store was stale.
     OwnDisk,
-    /// It was away when this node coordinated the write, or stood in for it.
+    /// The owner missed a write, and this node delivered the hint.
     Hint,
-    /// A comparison of this node's own found a difference, on either side.
+    /// An anti-entropy session that this node started found a difference, on either side.
     Sync,
 }
 
 impl Cause {
-    /// All causes, in the order of the figures.
+    /// All causes, in the order of [`Stats::repairs`].
     pub const ALL: [Self; 5] = [Self::Stale, Self::Absent, Self::OwnDisk, Self::Hint, Self::Sync];
 
-    /// For people and metrics.
+    /// The label in metrics and human-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

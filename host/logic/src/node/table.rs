@@ -1,9 +1,11 @@
-//! Who is asked: the owners of a key as the tables have them now, which may be two while its partition moves. What is
-//! under way goes on by the tables of now when they have changed, or when an owner says that it is further.
+//! Chooses the owners for a read or a write from the current ring, and detects peers whose ring differs.
 //!
-//! All nodes that are in one epoch have the same tables, as long as all apply the epoch log alike. Questions carry the
-//! digest of the tables that they go by ([`TableDigest`]), so that a node that did not is found out by the first owner
-//! that it asks, or that is asked by others, and quorums of different tables never add up.
+//! While a partition moves, it has old and new owners. A running operation restarts with the current owners if the ring
+//! changes, or if an owner reports a later epoch.
+//!
+//! All nodes in one epoch have the same ring, provided that they apply the epoch log identically. Each request carries
+//! the digest of the sender's ring ([`TableDigest`]). So the first request to or from a diverged node exposes it, and
+//! no quorum combines answers from different rings.
 
 use super::{Kind, Node, Op, Step};
 use crate::cluster::{State, TableDigest};
@@ -17,21 +19,21 @@ use crate::protocol::message::Tag;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// The tables of the epoch that this node is in, and of the one that it was in before.
+/// The ring digests of this node's current epoch and of its previous one.
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     now: (Epoch, TableDigest),
     before: (Epoch, TableDigest),
 }
 
-/// What an owner makes of a coordinator's tables.
+/// The result of comparing a coordinator's ring digest with this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Compared {
-    /// They are its own.
+    /// The rings are equal.
     Same,
-    /// They are not those of now, and it was never in that epoch.
+    /// The coordinator's ring differs from the current one, and this process was never in the coordinator's epoch.
     Unknown,
-    /// They are not its own of the same epoch.
+    /// The rings differ in the same epoch: a fork.
     Other,
 }
 
@@ -43,7 +45,7 @@ impl Digests {
         }
     }
 
-    /// Of an epoch that is taken ([`Node::takes`]) and in which this process was.
+    /// The ring digest of `epoch` if that is this node's previous epoch, and otherwise the current digest.
     pub(crate) fn of(&self, epoch: Epoch) -> TableDigest {
         if epoch == self.before.0 { self.before.1 } else { self.now.1 }
     }
@@ -59,25 +61,26 @@ impl Digests {
 }
 
 impl Node {
-    /// A peer has other tables in the epoch that both are in.
+    /// Records that `peer` has a different ring in the same epoch.
     pub(crate) fn meets_fork(&mut self, peer: NodeId) {
         self.figures.forks += 1;
         self.forked.insert(peer);
     }
 
-    /// Peers that had other tables than this node in the same epoch since this was last asked.
+    /// Returns the peers that were seen with a different ring in the same epoch since the last call.
     pub fn take_forked(&mut self) -> BTreeSet<NodeId> {
         core::mem::take(&mut self.forked)
     }
 
-    /// A read of those who are read from now.
+    /// Creates a quorum read of `key` from its current owners.
     pub(crate) fn read_op(&self, key: Key, (quorum, zones_min): (Option<u8>, Option<u8>)) -> Result<ReadOp, OpError> {
         let policy = self.keyspace(key.keyspace)?.policy();
         let (owners, needed, spread) = self.readers(self.place_of(&key), (quorum, zones_min))?;
         Ok(ReadOp::new(key, owners, needed, policy).spread(spread).asked(quorum))
     }
 
-    /// Who is read from now, the ones that will answer soonest first, and how many of them must answer.
+    /// The owners that serve reads of a partition, in order of preference, with the read quorum and the zone
+    /// requirement.
     pub(crate) fn readers(
         &self,
         (keyspace, partition): (KeyspaceId, PartitionId),
@@ -87,7 +90,7 @@ impl Node {
         let tables = self.state.tables(partition, keyspace);
         let owners = tables.read;
         let needed = quorum.unwrap_or(tables.r).min(owners.len().max(1) as u8);
-        // Ourselves first: the whole record from our own disk. Then whoever will answer; which of those takes turns.
+        // This node goes first, so the full record comes from the local store. Reachable owners follow, in rotation.
         let mut others: Vec<NodeId> = owners.iter().copied().filter(|o| *o != me).collect();
         let turn = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(turn);
@@ -99,7 +102,7 @@ impl Node {
         Ok((others, needed, spread))
     }
 
-    /// Asks again those who are read from now, under a new tag: answers to the question before no longer count.
+    /// Restarts a read with the current owners. It gets a new tag, so answers to the earlier attempt are ignored.
     pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _), tells_deletes) = (op.wants(), op.begun(), op.tells_deletes());
@@ -114,7 +117,7 @@ impl Node {
         }
     }
 
-    /// An owner has reached the epoch that these wait for, or this node has: they go on by the tables of now.
+    /// Restarts an operation with the current owners, after this node has reached the epoch that it waited for.
     pub(crate) fn go_on(&mut self, step: &mut Step<'_>, tag: Tag) {
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { .. }) => self.restamp(step, tag, Hlc::ZERO),
@@ -124,12 +127,12 @@ impl Node {
         }
     }
 
-    /// True when the owners of the key are others by now than those that were asked, or may have been meanwhile.
+    /// Whether the operation's owners have changed since it started, or may have changed in between.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
         let tables = |key: &Key| self.state.tables(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&Seats::of(tables(&op.key), None)),
-            // Questions that a new link carries are of the epoch of now, and the rule by which answers count is not.
+            // A read that is resent on a new link carries the current epoch, but still counts its old quorum.
             Some(Kind::Read(op)) => !self.takes(op.begun().1) || !op.is_for(tables(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;
@@ -139,7 +142,7 @@ impl Node {
         }
     }
 
-    /// Who shall take a write of `key` now, and who may stand in for them.
+    /// The replicas for a write of `key` in the current ring. For a sloppy write this includes the fallback nodes.
     pub(crate) fn seats(
         &self,
         key: &Key,

@@ -14,18 +14,20 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether it makes sense to read an owner's hints now. Those of an owner that left go to others, if they counted.
+    /// Whether an owner's hints can be delivered now. If the owner has left, hints that counted towards a quorum go to
+    /// the new owners.
     fn is_payable(&self, owner: NodeId, owed: &HintCount) -> bool {
         if self.state.members.contains_key(&owner) { owed.count > 0 && self.is_linked(owner) } else { owed.counted > 0 }
     }
 
-    /// When something is due.
+    /// When hinted handoff next needs a tick.
     pub(crate) fn hints_wake(&self) -> Option<MonoUs> {
         self.hints.next_wake(|owner, owed| self.is_payable(owner, owed))
     }
 
-    /// To whom a hint goes: to its owner; but where that owns the key no more, and the hint counted, to one that does.
-    /// `None`: to nobody, now.
+    /// The node that a hint goes to, normally its owner. `None` if there is no receiver now.
+    ///
+    /// If that owner has lost the partition, a hint that counted towards a quorum goes to a current owner.
     fn hint_receiver(&self, hint: &Hint) -> Option<NodeId> {
         let owner = hint.id.owner;
         if self.state.is_dropped(hint.key.keyspace) {
@@ -35,14 +37,14 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // Others hold what was acknowledged: whoever gained the partition fetched it.
+        // Other owners acknowledged this write, and the new owner fetched it from them during the move.
         if !hint.counted {
             return None;
         }
         owners.iter().copied().find(|other| *other == self.me || self.is_linked(*other))
     }
 
-    /// Goes on with an owner's hints, if it can be reached and it is time.
+    /// Loads the next window of an owner's hints, if the owner is reachable and no pause is running.
     fn pay(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let payable = self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed));
         let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
@@ -56,6 +58,7 @@ impl Node {
         self.hint_job(step, For::Load(owner), HintWork::Load { owner, after, count_max, bytes_max });
     }
 
+    /// Sends a window of hints that the store has loaded.
     pub(super) fn loaded(&mut self, step: &mut Step<'_>, owner: NodeId, hints: Vec<Hint>, damaged: Vec<HintId>) {
         if !self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed)) {
             self.rest(step, owner);
@@ -80,7 +83,7 @@ impl Node {
             let kept = Kept { id: hint.id, bytes: hint.bytes(), counted: hint.counted };
             let Some(to) = to else {
                 if kept.counted && !self.state.is_dropped(hint.key.keyspace) {
-                    // No way now.
+                    // No owner is reachable. Keep the hint for a later pass.
                     debt.pause = true;
                 } else {
                     debt.settled.push(kept);
@@ -90,7 +93,7 @@ impl Node {
             };
             debt.sent.insert(tag, kept);
             self.hints.tags.insert(tag, (owner, to));
-            // Its ack ends the debt: it must be as good as the disk.
+            // The hint is deleted after the acknowledgement, so the owner must fsync it.
             let (fresh, ordered, table, durability) = (false, false, TableDigest::default(), Durability::Sync);
             let Hint { key, version, past, .. } = hint;
             if to == self.me {
@@ -109,11 +112,11 @@ impl Node {
         self.window_ends(step, owner);
     }
 
-    /// There is nothing after the last hint that was read.
+    /// Ends a pass that has reached the last of an owner's hints.
     fn passed(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
         if debt.after.is_none() && debt.changing == 0 && !debt.grown {
-            // A whole pass found nothing: whatever the count says, all is paid.
+            // A whole pass found no hint, so all are delivered. Reset the counts in case they have drifted.
             self.hints.bytes -= debt.owed.bytes;
             debt.owed = HintCount::default();
         }
@@ -124,7 +127,7 @@ impl Node {
         self.pay(step, owner);
     }
 
-    /// An owner answered a hint. False when it was none.
+    /// Handles the answer to a delivered hint. Returns false if `tag` does not belong to a hint sent to `from`.
     pub(crate) fn hint_answered(
         &mut self,
         step: &mut Step<'_>,
@@ -149,14 +152,14 @@ impl Node {
                 debt.pause = true;
                 debt.busy |= *refused == Refused::Busy;
             }
-            // It was promised: whatever the reason, it stays, and shows as owed.
+            // The hint counted towards a quorum, so it stays pending, whatever the refusal is.
             _ if kept.counted => debt.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
-                // Somebody else is the owner now, and got it otherwise: nothing needs sync here.
+                // The partition has moved, and its new owner got the write in the move. No anti-entropy is needed.
                 debt.settled.push(kept);
                 self.figures.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // No peer says the last one.
+            // Peers never answer `NotApplied`.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleStamp { .. }
             | WriteOutcome::StaleEpoch { .. }
@@ -169,7 +172,7 @@ impl Node {
         true
     }
 
-    /// Once everything of a window is answered, what is settled is removed and the next window follows.
+    /// Once a whole window is answered, removes its finished hints from the store and continues with the next window.
     fn window_ends(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
         if debt.phase != Phase::Sent || !debt.sent.is_empty() {
@@ -179,13 +182,13 @@ impl Node {
         debt.at = step.now.mono_us;
         let (busy, settled) = (core::mem::take(&mut debt.busy), core::mem::take(&mut debt.settled));
         if core::mem::take(&mut debt.pause) {
-            // What is refused for what it is goes out again in the next pass: others wait behind it.
+            // A busy owner restarts the pass. Otherwise refused hints wait for the next pass, so they block no others.
             debt.after = debt.after.filter(|_| !busy);
-            // It is busy, and took something all the same.
+            // Pause only briefly if the busy owner accepted some hints.
             let part = if busy && !settled.is_empty() { SOON } else { 1 };
             debt.at += self.limits.hint_retry_ms * 1_000 / part;
         }
-        // As many as it had room for, and more again when it has.
+        // Shrink the window to what a busy owner accepted, and double it again once the owner keeps up.
         let grown = if 2 * debt.window < self.limits.hint_window_max { 2 * debt.window } else { 0 };
         debt.window = if busy { settled.len().max(WINDOW_MIN) } else { grown };
         if !settled.is_empty() {
@@ -196,7 +199,7 @@ impl Node {
         self.pay(step, owner);
     }
 
-    /// What is on its way will not be answered.
+    /// Gives up on the hints in flight to an owner. A new pass starts after a pause.
     pub(super) fn window_lost(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
         for tag in core::mem::take(&mut debt.sent).into_keys() {
@@ -209,7 +212,7 @@ impl Node {
         }
     }
 
-    /// Not now: from the start, after a pause.
+    /// Pauses the delivery to an owner. It then restarts at the first hint.
     pub(super) fn rest(&mut self, step: &mut Step<'_>, owner: NodeId) {
         if let Some(debt) = self.hints.debts.get_mut(&owner) {
             debt.phase = Phase::Idle;
@@ -219,7 +222,7 @@ impl Node {
         self.hints_of_members(step);
     }
 
-    /// The way to a node opened or broke.
+    /// Starts delivery when the link to `node` comes up, and gives up on the hints in flight when it breaks.
     pub(crate) fn hints_link(&mut self, step: &mut Step<'_>, node: NodeId, up: bool) {
         if !up {
             for owner in self.hints_sent_to(node) {
@@ -231,12 +234,12 @@ impl Node {
         }
     }
 
-    /// Whose hints wait for an answer of this node. It may be another node than the one that they were kept for.
+    /// The owners whose hints are in flight to `node`. A hint can go to another node than the one it was stored for.
     fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
     }
 
-    /// The answers of this node may be lost: hints that wait for one are sent again, at once.
+    /// Resends the hints in flight to `node` at once, because its answers may have been lost.
     pub(crate) fn hints_again(&mut self, step: &mut Step<'_>, node: NodeId) {
         for owner in self.hints_sent_to(node) {
             self.window_lost(step, owner);

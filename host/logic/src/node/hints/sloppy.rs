@@ -1,9 +1,9 @@
-//! Sloppy quorums: other nodes stand in for owners that are away, and keep the write until those are back (the Dynamo
-//! paper, 4.6; DDIA chapter 5).
+//! Sloppy quorums: fallback nodes store a write as a hint for owners that are down (the Dynamo paper, 4.6; DDIA chapter
+//! 5).
 //!
-//! Only where a request says so. Who stands in is the coordinator's choice: nodes outside the owner list that can be
-//! reached, itself among them when it is no owner. What it keeps for owners beside its own copy never counts: that
-//! would be one node twice.
+//! A request must ask for a sloppy quorum. The coordinator chooses the fallback nodes among the reachable members that
+//! do not own the key, which may include itself. A hint on an owner never counts towards the quorum, because that node
+//! would count twice.
 
 use super::KeepFor;
 use crate::cluster::Standing;
@@ -19,18 +19,17 @@ use alloc::format;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether a node would answer now, as far as is known.
+    /// Whether `node` is this node, or is linked and alive according to gossip.
     pub(crate) fn is_there(&self, node: NodeId) -> bool {
         node == self.me || self.is_linked(node) && self.is_alive(node)
     }
 
-    /// Whether a node may keep what owners that are away are owed. One that shall leave would promise what keeps it
-    /// here.
+    /// Whether a node may act as a fallback node. A leaving member may not, because the hints would delay its removal.
     fn stays(&self, node: NodeId) -> bool {
         self.state.members.get(&node).is_some_and(|member| member.standing != Standing::Leaving)
     }
 
-    /// Nodes that may stand in for these owners: this one first, as its own disk is the nearest; the others take turns.
+    /// The candidate fallback nodes for these owners. This node comes first, as its disk is nearest. The others rotate.
     pub(crate) fn stand_ins(&self, owners: &[NodeId]) -> Vec<NodeId> {
         let may = |node: &NodeId| !owners.contains(node) && self.stays(*node) && self.is_there(*node);
         let mut all: Vec<NodeId> = self.state.members.keys().copied().filter(may).collect();
@@ -41,11 +40,11 @@ impl Node {
         all
     }
 
-    /// Numbers for the zones of these owners and stand-ins, where so many distinct ones are asked for. A node without a
-    /// zone is one by itself.
+    /// Numbers the zones of the owners and fallback nodes, for a quorum that must span `zones_min` zones. A node
+    /// without a zone counts as its own zone.
     ///
     /// # Errors
-    /// When all of them together lie in fewer.
+    /// If the nodes span fewer than `zones_min` zones.
     pub(crate) fn spread(
         &self,
         owners: &[NodeId],
@@ -73,7 +72,7 @@ impl Node {
         Ok((Spread { zones_min, zones }, ids[owners.len()..].to_vec()))
     }
 
-    /// Asks other nodes to stand in for owners, where a sloppy write lacks some.
+    /// Sends a sloppy write to as many fallback nodes as its quorum lacks.
     pub(crate) fn call_stand_ins(&mut self, step: &mut Step<'_>, tag: Tag) {
         let is_open = |op: &&Op| op.waiter != Waiter::Nobody;
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag).filter(is_open) else { return };
@@ -104,7 +103,7 @@ impl Node {
         }
     }
 
-    /// A link to a peer is up (again): it is asked again what it has not answered.
+    /// Sends a write again to a fallback node that has reconnected without answering.
     pub(crate) fn ask_stand_ins_again(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let owner = op.unanswered_stand_ins().find(|(node, _)| *node == peer).map(|(_, owner)| owner);
@@ -113,13 +112,13 @@ impl Node {
         }
     }
 
-    /// The name of what is kept of a write for an owner.
+    /// The id of the hint that stores `version` for `owner`.
     pub(crate) fn hint_id(&self, owner: NodeId, key: &Key, version: &Version) -> HintId {
         let partition = key.place(self.state.partition_bits).partition;
         HintId { owner, partition, epoch: version.epoch, written: version.written, dot: version.dot }
     }
 
-    /// A peer asks this node to stand in for an owner.
+    /// Serves a coordinator's request to store a hint as the fallback node for an owner.
     pub(crate) fn keep_asked(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let Message::Keep { tag, owner, key, version, past, durability, .. } = message else { return };
         let whose = KeepFor::Peer { node: from, tag };
@@ -128,7 +127,7 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // It does not know yet what it has promised to be over.
+            // Without an incarnation this node does not know yet which timestamps it has reported as drained.
             self.answer_keep(step, whose, WriteOutcome::Refused(Refused::Busy));
             return;
         }
@@ -146,7 +145,7 @@ impl Node {
         let (sent_in, current) = (hint.version.epoch, self.state.epoch);
         match verdict.and_then(|()| self.keep_hint(step, hint, durability, whose)) {
             Ok(()) => {}
-            // It was an owner when this was sent: whoever asks looks at the table again.
+            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
             Err(Refused::NotOwner) if sent_in < current => {
                 self.answer_keep(step, whose, WriteOutcome::StaleEpoch { current });
             }
@@ -154,7 +153,7 @@ impl Node {
         }
     }
 
-    /// It must be possible to hand the write over some day.
+    /// Checks that this node may store the hint, and will be able to deliver it.
     fn may_stand_in(&mut self, owner: NodeId, key: &Key, version: &Version) -> Result<(), Refused> {
         let damaged = value_digest(version.value.as_deref()) != version.digest;
         if damaged || key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
@@ -170,7 +169,7 @@ impl Node {
         if may { Ok(()) } else { Err(Refused::NotOwner) }
     }
 
-    /// A hint was kept for somebody who waits for it, or was not.
+    /// Reports to the waiting write whether its hint was stored.
     pub(crate) fn answer_keep(&mut self, step: &mut Step<'_>, whose: KeepFor, outcome: WriteOutcome) {
         match whose {
             KeepFor::Nobody => {}

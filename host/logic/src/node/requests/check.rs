@@ -1,4 +1,4 @@
-//! What a node refuses before anything is done: requests that contradict themselves, the keyspace or a limit.
+//! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::quarantine;
 use crate::model::context::Context;
@@ -13,14 +13,15 @@ use alloc::format;
 use bytes::Bytes;
 
 impl Node {
-    /// What can be refused before anything is done.
+    /// Rejects a request that is invalid, or for which the node has no capacity.
     pub(crate) fn check(&self, request: &Request) -> Result<(), OpError> {
         if self.state.ring.is_none() {
             let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
             return Err(OpError::Forming { joined, expected });
         }
         let (bytes, operations) = (request.bytes(), request.operation.count());
-        // Alone, a request may exceed either: its own limits bound it, and it could never be served otherwise.
+        // A request may exceed either limit if it runs alone. It could never be served otherwise, and has its own
+        // limits.
         let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
         let running = self.operations();
         if full || running > 0 && running + operations > self.limits.operations_max {
@@ -44,7 +45,7 @@ impl Node {
         }
     }
 
-    /// Whether this node may coordinate writes now.
+    /// Checks that this node may coordinate writes: it has an incarnation, and its clock agrees with its peers.
     pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
         if self.incarnation.0 == 0 || !self.hears_clocks() {
             return Err(OpError::NotAdmitted);
@@ -52,7 +53,7 @@ impl Node {
         self.clock_off(now).map_or(Ok(()), |offset_ms| Err(OpError::ClockOff { offset_ms }))
     }
 
-    /// Values of data types are changed and asked for by their types alone, and others never.
+    /// Checks an `Apply` or a `View`. Only keyspaces with a data type accept them.
     fn check_typed(&self, request: &Request, key: &Key, (what, bytes): (&'static str, &Bytes)) -> Result<(), OpError> {
         too_large(what, bytes.len(), self.limits.value_bytes_max)?;
         self.check_key(request, key)?;
@@ -107,7 +108,7 @@ impl Node {
         }
     }
 
-    /// Refuses a lifetime or a time of expiry where values can have none.
+    /// Rejects a TTL or an expiry time if the keyspace does not support them.
     fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
         let keyspace = self.keyspace(key.keyspace)?;
         if !keyspace.takes_lifetimes() && ms.is_some_and(|ms| ms > 0) {
@@ -120,6 +121,7 @@ impl Node {
         Ok(())
     }
 
+    /// Rejects a put, a get or a delete in a keyspace with a data type.
     fn check_plain(&self, key: &Key) -> Result<(), OpError> {
         let keyspace = self.keyspace(key.keyspace)?;
         if !keyspace.typed() {
@@ -154,7 +156,7 @@ impl Node {
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
         self.keyspace(keyspace)?;
-        // While the number of copies changes: what both tables have.
+        // While the replication factor changes, the smaller one applies.
         let n = self.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
         if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
             return Err(OpError::Invalid(format!(

@@ -1,22 +1,23 @@
-//! Retries of operations on data types, through any node.
+//! Deduplicates retries of operations on data types, whichever node coordinates them.
 //!
 //! An operation that is applied twice counts twice. So before a coordinator applies a retry, it asks all replicas of
-//! the key for a receipt ([`crate::index::receipt`]). One receipt is enough: the operation was applied, and its state is
-//! written once more. If no replica has one, no replica applied it, and the coordinator does.
+//! the key for a receipt ([`crate::index::receipt`]). One receipt proves that the operation was applied, and the
+//! coordinator only replicates the resulting state again. If no replica has a receipt, the coordinator applies the
+//! operation.
 //!
-//! A replica that says that it has none also promises to apply no earlier attempt: that one may still be in a queue.
-//! The promise is a *claim*: the timestamp of the attempt that asked last. An attempt with an earlier timestamp ends
-//! without a change. Of several retries at the same time one is applied.
+//! A replica without a receipt also promises not to apply an earlier attempt, which may still be in a queue. The
+//! promise is a *claim*: the timestamp of the latest attempt that asked. An attempt with an earlier timestamp ends
+//! without a change. So only one of several concurrent retries is applied.
 //!
-//! While a replica does not answer, and no other one has a receipt, the retry waits for it, up to its deadline.
+//! If a replica does not answer and no other replica has a receipt, the retry waits until its deadline.
 //!
-//! A request id that is a UUIDv7 says when the client made it. The retry does not wait for a replica that gossip called
-//! dead before that. Such a replica may be cut off or paused, and get an attempt all the same. So a node that was takes
-//! what it has to do then for retries.
+//! A request id that is a UUIDv7 contains its creation time. The retry does not wait for a replica that gossip declared
+//! dead before that time. Such a replica may only be partitioned or paused, and still receive an attempt. So after a
+//! pause or a reconnect, a node treats its waiting operations as retries.
 //!
-//! Receipts do not move with a partition, but states do. So for as long as receipts are kept after a change of the
-//! tables, all members are asked: one that owned the partition may have applied the operation. A member that left takes
-//! its receipts with it. It counts as a silent replica for retries of operations that are older than its removal.
+//! States move with a partition, but receipts do not. So after a ring change the coordinator asks all members, for as
+//! long as receipts are kept: a former owner may have applied the operation. The receipts of a removed member are lost.
+//! It counts as a replica that does not answer, for operations that are older than its removal.
 
 use crate::cluster::{Keyspace, State, TableDigest};
 use crate::coordinator::retry::RequestId;
@@ -38,16 +39,16 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A node that did not run for so long was paused, microseconds. Gossip takes longer to call it dead.
+/// A longer gap between two ticks means that the process was paused. Gossip takes longer than this to declare it dead.
 const PAUSE_US: MonoUs = 1_500_000;
-/// For so long after a pause a node takes operations for retries, microseconds: they may have waited in its buffers.
+/// How long after a pause a node treats operations as retries. They may have waited in its socket buffers.
 const WARY_US: MonoUs = 10_000_000;
-/// How long a coordinator waits before it asks a replica again, microseconds.
+/// How long a coordinator waits before it asks a replica again.
 const ASK_AGAIN_US: MonoUs = 100_000;
-/// How often a retry may take over from another one that claimed the operation later.
+/// The maximum number of claims of one retry. It claims again when a concurrent retry has a later claim.
 const CLAIMS_MAX: u8 = 3;
 
-/// See the module documentation.
+/// A retry of an operation on a data type, while its coordinator asks the replicas for a receipt.
 #[derive(Debug)]
 pub(crate) struct RecallOp {
     request: Request,
@@ -55,46 +56,49 @@ pub(crate) struct RecallOp {
     operation: Bytes,
     id: ReceiptId,
     claim: Hlc,
+    /// The number of claims that this retry has made.
     claims: u8,
     /// Replicas that have not answered.
     open: BTreeSet<NodeId>,
 }
 
-/// What the replicas said about a retried operation.
+/// The result of asking the replicas about the earlier attempts of an operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Recalled {
-    /// The claim under which it may be applied.
+    /// The claim under which the retry may be applied.
     pub(crate) claim: Hlc,
-    /// A version that contains the operation, and the record of the replica that has the receipt.
+    /// If a replica has a receipt: the dot of a version that contains the operation, and that replica's record.
     pub(crate) known: Option<(Dot, Record)>,
 }
 
-/// The timestamps of the latest attempts that asked this replica. Bounded: the oldest claims are forgotten first.
+/// The latest claim on each operation at this replica, and the recent cluster events that deduplication depends on. The
+/// number of claims is bounded, and the oldest is evicted first.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
     latest: BTreeMap<ReceiptId, Hlc>,
     order: VecDeque<ReceiptId>,
-    /// This node's tables, and since when. Before its start others may have been in force.
+    /// The current ring digest, and when this process first saw it. The ring may have changed just before its start.
     tables: (TableDigest, MonoUs),
-    /// Members that gossip calls dead and members that left lately, and since when.
+    /// Members that are unreachable or were removed recently, and since when.
     away: BTreeMap<NodeId, MonoUs>,
-    /// When this process ran last, and until when it takes operations for retries.
+    /// The time of the last tick.
     ran: MonoUs,
+    /// Until this time, after a pause, all operations are treated as retries.
     wary_until: MonoUs,
-    /// When a link to another node came up last.
+    /// When a link to a peer last came up.
     linked: MonoUs,
 }
 
 impl Claims {
-    /// Remembers at most `max` claims, and one at least.
+    /// Keeps at most `max` claims, and at least one.
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let tables = (TableDigest::default(), 0);
         Self { max: max.max(1), latest, order, tables, away, ran: 0, wary_until: 0, linked: 0 }
     }
 
-    /// An attempt asks. The error is the claim of a later one.
+    /// Records the claim of an attempt. Fails with the existing claim if that is later.
     fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
         match self.latest.insert(id, claim) {
             Some(latest) if latest > claim => {
@@ -112,13 +116,13 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether this attempt may still be applied here.
+    /// Whether the attempt with this claim may still be applied on this replica.
     pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
         self.latest.get(&id).is_none_or(|latest| *latest <= claim)
     }
 }
 
-/// When a client made a request id, Unix milliseconds, if the id is a UUIDv7.
+/// The creation time of a request id in Unix milliseconds, if the id is a UUIDv7.
 const fn made_ms(id: RequestId) -> Option<u64> {
     let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
     if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
@@ -132,9 +136,9 @@ impl RecallOp {
 }
 
 impl Node {
-    /// The epoch log moved on.
+    /// Records the removed members and the ring change of a new cluster state.
     pub(crate) fn recall_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // A process that starts does not know when it would have heard of a removal.
+        // At startup all removals look new, so skip those that are older than the lifetime of receipts.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_past = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -147,7 +151,7 @@ impl Node {
         }
     }
 
-    /// Time passes.
+    /// Detects a pause of this process, and tracks since when each member is unreachable.
     pub(crate) fn recall_tick(&mut self, step: &Step<'_>) {
         let (now, ran) = (step.now.mono_us, self.claims.ran);
         self.claims.ran = now;
@@ -163,19 +167,19 @@ impl Node {
         }
     }
 
-    /// A link to another node came up.
+    /// Records that a link to a peer came up.
     pub(crate) fn recall_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
 
-    /// True when other nodes may have taken this one for dead while an operation waited here.
+    /// Whether peers may have considered this node dead while an operation that started at `begun` waited here.
     fn is_wary(&self, step: &Step<'_>, begun: MonoUs) -> bool {
         let Claims { ran, wary_until, linked, .. } = self.claims;
         let resumes = ran != 0 && step.now.mono_us > ran + PAUSE_US;
         resumes || step.now.mono_us < wary_until || begun < linked
     }
 
-    /// Who may have applied an operation on this key that a client made at that Unix time, milliseconds.
+    /// The nodes that may have applied an operation on `key` that the client created at `made_ms` (Unix time).
     fn may_have_applied(&self, step: &Step<'_>, key: &Key, made_ms: Option<u64>) -> BTreeSet<NodeId> {
         let partition = key.place(self.state.partition_bits).partition;
         let mut nodes: BTreeSet<NodeId> = self.state.tables(partition, key.keyspace).all().into_iter().collect();
@@ -183,7 +187,7 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // Clocks may differ, and the client's is one more.
+        // Allow for the clock offset twice: between the nodes, and between a node and the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -194,7 +198,7 @@ impl Node {
         nodes
     }
 
-    /// The id of an operation whose earlier attempts this node can't judge by itself.
+    /// Returns the receipt id if the operation may be a retry whose outcome this node does not know.
     pub(crate) fn must_recall(
         &self,
         step: &Step<'_>,
@@ -207,7 +211,7 @@ impl Node {
         (again && !self.memory.can_answer(request.request_id?)).then_some(id)
     }
 
-    /// Asks all replicas about an operation, before it is applied or not.
+    /// Starts to ask all replicas whether an earlier attempt of the operation was applied.
     pub(crate) fn start_recall(
         &mut self,
         step: &mut Step<'_>,
@@ -234,8 +238,7 @@ impl Node {
         Ok(())
     }
 
-    /// Asks all replicas with a timestamp above `above`, under a new tag: an answer to an earlier claim says nothing
-    /// about this one.
+    /// Sends all replicas a claim greater than `above`. It gets a new tag, so answers to an earlier claim are ignored.
     fn claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.stamp(step.now, above);
         let Some(mut taken) = self.remove(tag) else { return };
@@ -248,12 +251,13 @@ impl Node {
         self.recall_again(step, tag);
     }
 
-    /// Asks the replicas that have not answered. Some answers are lost, and some replicas were busy.
+    /// Sends the claim to the replicas that have not answered. A timer repeats this, as answers get lost and replicas
+    /// can be busy.
     pub(crate) fn recall_again(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
         self.hedges.insert((step.now.mono_us + ASK_AGAIN_US, tag));
-        // Last: its answer may be the end of this claim.
+        // Ask this node last, because its immediate answer may end the claim.
         let mut replicas: Vec<NodeId> = op.open.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.me);
         for replica in replicas {
@@ -265,14 +269,14 @@ impl Node {
         }
     }
 
-    /// A coordinator asks this replica.
+    /// Serves a coordinator's deduplication request.
     pub(crate) fn recall_asked(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
         if let Err(outcome) = self.recall_here(step, JobFor::Peer { node: from, tag }, key, of) {
             self.send(step, from, Message::Written { tag, outcome });
         }
     }
 
-    /// Looks for the receipt behind all writes that this node has given to its disk.
+    /// Records the claim and looks up the receipt. The lookup is a write job, so it runs after all queued writes.
     fn recall_here(
         &mut self,
         step: &mut Step<'_>,
@@ -284,7 +288,7 @@ impl Node {
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));
         }
-        // Where the keyspace is not known yet, nothing was applied.
+        // If this node does not know the keyspace yet, it has applied nothing there.
         let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
         let policy = policy.ok_or(WriteOutcome::Recalled(None))?;
         let (dot, epoch) = (Dot::default(), self.state.epoch);
@@ -295,7 +299,7 @@ impl Node {
         Ok(())
     }
 
-    /// A replica answered. False when no recall has this tag.
+    /// Handles a replica's answer to a claim. Returns false if `tag` does not belong to a [`DedupOp`].
     pub(crate) fn recalled(&mut self, step: &mut Step<'_>, tag: Tag, replica: NodeId, outcome: &WriteOutcome) -> bool {
         let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get_mut(&tag) else { return false };
         match outcome {
@@ -310,16 +314,17 @@ impl Node {
             WriteOutcome::StaleStamp { .. } => {
                 self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
-            // It is asked again.
+            // The timer will ask this replica again.
             _ => {}
         }
         true
     }
 
+    /// Ends the deduplication, and starts the quorum read of the operation.
     fn go_on_recalled(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Recall(op), .. }) = self.remove(tag) else { return };
         let recalled = Recalled { claim: op.claim, known };
-        // From here on it is two operations: its read is one more.
+        // The request now needs one more operation, for its quorum read.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

@@ -1,4 +1,4 @@
-//! The entry of every client request: the node checks it, and then coordinates it or forwards it to an owner.
+//! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
 use super::plugin::{Before, PluginCall, unsure};
 use super::write::Update;
@@ -25,7 +25,7 @@ pub(crate) enum Route {
 }
 
 impl Node {
-    /// Accepts a request of a client, or one that another node has forwarded. The waiter gets exactly one reply.
+    /// Handles a request from a client, or one that another node has forwarded. The waiter gets exactly one reply.
     pub(crate) fn ask(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
         let unknown = self.unknown_before(&request);
         if let Err(error) = self.check(&request).and_then(|()| self.start(step, waiter, request)) {
@@ -79,6 +79,7 @@ impl Node {
         }
     }
 
+    /// Routes a request for one key. An owner coordinates the request itself, and any other node normally forwards it.
     fn route_key(&self, request: &Request, key: &Key, is_forwarded: bool) -> Result<Route, OpError> {
         let (is_causal, reads) = (self.keyspace(key.keyspace)?.policy().causal, request.operation.reads());
         let place @ (keyspace, partition) = self.place_of(key);
@@ -91,7 +92,7 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = is_causal && !reads;
         if is_forwarded {
-            // If this node is no owner, the sender is at another step of a ring change. A third hop would not help.
+            // If this node is not an owner, it and the sender have different rings. A third hop would not help.
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
         let reaches_owner = || self.state.tables(partition, keyspace).all().iter().any(|owner| self.is_there(*owner));
@@ -148,7 +149,7 @@ impl Node {
             // Each item gets a request id of its own, so that a retried batch deduplicates item by item.
             let request_id = batch.request_id.map(|id| item_id(id, item));
             let expires_ms = expires_ms.or(batch.expires_ms);
-            // Owners of the first release know only lifetimes.
+            // Owners of the first release support only a TTL, not an expiry time.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
             let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
             let request =

@@ -1,4 +1,4 @@
-//! Requests that are handed to an owner, because this node is none.
+//! Forwards a request to an owner, which then coordinates it, and relays the reply.
 
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::node::{Client, Kind, Node, Op, Step};
@@ -9,10 +9,10 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
 
-/// Most owners that one read is handed to, one after the other, when links break.
+/// The maximum number of owners that one request is forwarded to in turn.
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
-/// Whether an owner that answers so has written nothing, for a reason that is its own.
+/// Whether the error means that the owner wrote nothing, and that another owner may succeed.
 const fn may_others(error: &OpError) -> bool {
     matches!(error, OpError::NotNamed { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
 }
@@ -31,7 +31,7 @@ impl Node {
     ) -> Result<(), OpError> {
         self.keyspace(keyspace)?;
         let owners = self.state.tables(partition, keyspace).read;
-        // Spread over the owners; but a request that has an id goes where it went before, and where it is known.
+        // Spread requests over the owners. A request id selects a fixed owner, which can then deduplicate retries.
         let turn = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
         let turn = turn as usize;
         let (before, after) = owners.split_at(turn);
@@ -74,21 +74,22 @@ impl Node {
         Ok(())
     }
 
-    /// Whether every owner can find out what became of an earlier attempt of an operation: see [`super::dedup`].
+    /// Whether every owner can find out the outcome of an earlier attempt of an operation ([`super::dedup`]).
     fn owners_recall(&self) -> bool {
         self.state.level > 0
     }
 
+    /// Handles the reply of the owner that a request was forwarded to.
     pub(crate) fn forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
         let Some(Op { kind: Kind::Forward { to, again, request, .. }, .. }) = self.ops.get(&tag) else { return };
         let unknown = again.then(|| self.forward_unknown(request));
         match reply {
             _ if *to != from => {}
-            // This time nothing was written.
+            // This attempt wrote nothing, but the earlier one may have. The outcome stays unknown.
             Err(error) if unknown.is_some() && may_others(&error) => {
                 self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
             }
-            // Nothing was written, and another owner may do better.
+            // Nothing was written, so try another owner.
             Err(error) if may_others(&error) => {
                 request.request_id.into_iter().for_each(|id| self.handed.forget(id));
                 self.forward_on(step, tag, true, error);
@@ -97,8 +98,8 @@ impl Node {
         }
     }
 
-    /// The owner's link to this node is a new one, and its answer may have gone with the old one. So a read is handed
-    /// to it once more; what is written may be under way there.
+    /// Forwards a read again after the owner has reconnected, because the reply may have been lost. A write is not
+    /// forwarded again: it may still be running on the owner.
     pub(crate) fn forward_again(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
         let Some(Op { deadline, kind: Kind::Forward { to, request, .. }, .. }) = self.ops.get(&tag) else { return };
         if *to == peer && request.operation.reads() {
@@ -108,6 +109,7 @@ impl Node {
         }
     }
 
+    /// Handles a broken link to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
         let recalled = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();
@@ -116,7 +118,8 @@ impl Node {
         self.forward_on(step, tag, may, unknown);
     }
 
-    /// Hands the request to the next owner, if it may be asked twice; otherwise it ends with this error.
+    /// Forwards the request to the next owner if `may_retry` is set and attempts remain. Otherwise fails it with
+    /// `error`.
     fn forward_on(&mut self, step: &mut Step<'_>, tag: Tag, may: bool, error: OpError) {
         let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove(tag)
         else {
@@ -129,7 +132,7 @@ impl Node {
         }
     }
 
-    /// What to say when the node that coordinated for us does not answer.
+    /// The error for a request whose outcome is unknown, as when the owner that it was forwarded to does not reply.
     pub(crate) fn forward_unknown(&self, request: &Request) -> OpError {
         let Some((keyspace, _)) = request.operation.place(self.state.partition_bits) else { return OpError::NoOwner };
         let write = !request.operation.reads();

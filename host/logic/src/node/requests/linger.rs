@@ -1,7 +1,7 @@
-//! What is left of an operation after its reply: the answers of late owners.
+//! Keeps an operation for a short time after its reply, to collect the answers of slow owners.
 //!
-//! It stays where it is, nobody waits for it, and it counts against bounds of its own. A write stays until all owners
-//! answered, a read until all that were asked did, both for a short time at most.
+//! The late answers decide which owners need a hint or a read repair. A write lingers until all owners have answered,
+//! and a read until all owners that it asked have. Lingering operations stay in `Node::ops`, but have their own limits.
 
 use crate::model::id::NodeId;
 use crate::node::{Kind, Node, Op, Step, Waiter};
@@ -9,12 +9,11 @@ use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{ReadOutcome, Tag, WriteOutcome};
 
-/// How an operation ended, as far as it matters afterwards.
+/// How an operation ended. This decides whether it lingers, repairs owners or leaves hints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum After {
-    /// A good answer.
     Success,
-    /// Late owners have had their time.
+    /// The operation timed out, so slow owners get no more time.
     Deadline,
     /// Any other error.
     Failure,
@@ -31,15 +30,15 @@ impl After {
 }
 
 impl Node {
-    /// The reply is out: ends the operation, or keeps it for the answers that may still come.
+    /// Ends an operation that has replied, or keeps it for the answers that may still arrive.
     pub(crate) fn linger(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // A link that comes up soon gets the write as well; without any, there is nothing to wait for.
+                // Linger only if an unanswered owner is linked. An owner that reconnects meanwhile also gets the write.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = after != After::Deadline && op.holders() > 0 && op.unanswered().any(late);
-                // What our own disk still names will be there, and its name must be known: for hints, and for a retry.
+                // The local store will still write the version. Hints and retries need the dot that it allocates.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
@@ -52,7 +51,7 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
-        // Forgotten, an operation that our own disk still does would be done again by a retry.
+        // This must linger even beyond the limits: otherwise a retry would apply the operation a second time.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.repair(step, tag, after);
         if must || stays && !full {
@@ -73,7 +72,7 @@ impl Node {
         (op.deadline, op.bytes, op.waiter) = (until, bytes, Waiter::Nobody);
     }
 
-    /// Nothing more is waited for. Owners that did not take a write are owed a hint.
+    /// Removes a finished operation. For a write, stores hints for the owners that missed it.
     pub(crate) fn lingered(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         if let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag)
             && op.is_allocating_dot()
@@ -84,14 +83,15 @@ impl Node {
         self.remove(tag);
     }
 
-    /// A write whose outcome its client does not know: what a retry under its request id goes by.
+    /// Records under its request id that a write has an unknown outcome, so that a retry continues it.
     fn remember_unknown(&mut self, tag: Tag) {
         if let Some(Op { kind: Kind::Write { op, request: Some(request) }, .. }) = self.ops.get(&tag) {
             self.memory.end(*request, op.name(), &Err(op.timed_out()));
         }
     }
 
-    /// A write that our own disk still names stays: the disk answers, or this process ends.
+    /// Extends the deadline of a write whose dot the local store is still allocating. Returns whether it did. Such a
+    /// write waits without a time limit.
     pub(crate) fn waits_for_name(&mut self, step: &Step<'_>, tag: Tag) -> bool {
         let until = step.now.mono_us + self.limits.hint_after_ms * 1_000;
         let Some(Op { kind: Kind::Write { op, .. }, deadline, .. }) = self.ops.get_mut(&tag) else { return false };
@@ -103,11 +103,11 @@ impl Node {
         op.is_allocating_dot()
     }
 
-    /// An owner answered a write whose reply is out.
+    /// Handles an owner's answer to a write that has already replied.
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.is_nameless() {
-            // The client was told that nobody knows. If it has a name now, the other owners are owed it.
+            // The client got a timeout. If the local store has allocated the dot, the other owners get hints.
             op.late(owner, outcome);
             self.remember_unknown(tag);
             self.lingered(step, tag, After::Deadline);
@@ -118,7 +118,7 @@ impl Node {
         }
     }
 
-    /// An owner answered a read whose reply is out.
+    /// Handles an owner's answer to a read that has already replied.
     pub(crate) fn found_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.late(owner, outcome);

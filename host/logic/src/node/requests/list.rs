@@ -1,4 +1,4 @@
-//! Pages of keys: ranges over sort keys, and the steps of a scan. What one page is made of is in [`crate::coordinator::list`].
+//! Coordinates the quorum read of one page of a range or a scan. [`crate::coordinator::list`] merges the owners' pages.
 
 use super::plugin::{quarantine, settled};
 use crate::cluster::QUERIES_LEVEL;
@@ -38,7 +38,7 @@ impl Node {
         Ok(())
     }
 
-    /// A page of those who are read from now.
+    /// Creates the quorum read of a page from the current owners.
     pub(crate) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
         let policy = self.keyspace(listing.span.keyspace)?.policy();
         let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
@@ -46,7 +46,7 @@ impl Node {
         if owners.len() < usize::from(needed) + old.len() {
             return Err(OpError::NotUpgraded { nodes: old });
         }
-        // They are never asked, as long as the others are enough.
+        // Owners whose release has no range reads are never asked. The others are enough for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
         let (spread, _) = self.spread(&owners, &[], quorum.1)?;
         let op = ListOp::new(listing, owners, (needed, spread), policy).asked_for(quorum.0).without(&old);
@@ -78,13 +78,13 @@ impl Node {
         }
     }
 
-    /// Whether a record of ours in that span may lack a write that this node had acknowledged.
+    /// Whether a local record in `span` may lack a write that this node has acknowledged.
     pub(crate) fn may_lack(&self, span: &Span) -> bool {
         let bits = self.state.partition_bits;
         self.scrub.may_lack_writes_at(|key: &Key| span.holds(&key.engine_key(bits)))
     }
 
-    /// An owner has read a page, or has not.
+    /// Handles an owner's answer to the request for a page.
     pub(crate) fn listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         if op.thinks() {
@@ -107,18 +107,19 @@ impl Node {
         }
     }
 
+    /// Carries out the next action of a page read.
     pub(crate) fn list_on(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
         match next {
             Next::Wait => {}
             Next::Ask(asks) => self.list_from(step, tag, asks),
-            // The table changed while it was asked.
+            // The owners changed during the read, so its quorum does not count.
             Next::Read | Next::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
             Next::Lost(error) => self.finish(step, tag, Err(error)),
             Next::Read => self.list_read(step, tag),
         }
     }
 
-    /// R owners have read the interval.
+    /// Merges the pages of R owners and repairs stale owners. Then calls the keyspace's plugin if a key needs it.
     fn list_read(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;
@@ -137,7 +138,7 @@ impl Node {
         if questions.is_empty() {
             return self.list_taken(step, tag, found, stop);
         }
-        // It may have failed too often meanwhile, or have been released or upgraded.
+        // The plugin may have been quarantined, released or upgraded during the read.
         match self.keyspace(found[0].listed.key.keyspace).and_then(|keyspace| quarantine(keyspace).map(|()| keyspace)) {
             Err(error) => return self.finish(step, tag, Err(error)),
             Ok(keyspace) if keyspace.policy() != policy => return self.relist(step, tag),
@@ -154,7 +155,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code: policy.resolver, question, until: *until })));
     }
 
-    /// Owners that a page found behind get what they lack.
+    /// Runs read repair for a key on which the owners' pages differ.
     fn repair_listed(&mut self, step: &mut Step<'_>, policy: Policy, key: Key, held: Vec<(NodeId, Record)>) {
         let owners: Vec<NodeId> = held.iter().map(|(owner, _)| *owner).collect();
         let mut read = ReadOp::new(key.clone(), owners, held.len() as u8, policy);
@@ -163,7 +164,7 @@ impl Node {
         self.give(step, &key, repairs);
     }
 
-    /// The keyspace's plugin has answered.
+    /// Applies the plugin's output to the keys of a page.
     pub(crate) fn list_told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let (policy, show) = (op.policy(), op.listing().show);
@@ -186,7 +187,7 @@ impl Node {
                 (Some(Told::View(Err(_))), _) | (Some(Told::Merge(Err(ResolveError::NoRoom(_)))), Role::Settler) => {
                     return self.turn_away(step, tag);
                 }
-                // The reader gets the siblings, as by a get.
+                // The reader gets the siblings, as for a get.
                 _ => {}
             }
             listed.versions.retain(|version| !version.is_tombstone());
@@ -195,6 +196,7 @@ impl Node {
         self.list_taken(step, tag, found, stop);
     }
 
+    /// Adds the merged keys to the page. Replies if the page is complete, and otherwise reads on.
     fn list_taken(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         match op.take(found, stop) {
@@ -203,8 +205,7 @@ impl Node {
         }
     }
 
-    /// Reads what is left of the span from those who are read from now. The tag is new: answers to earlier questions no
-    /// longer count.
+    /// Reads the rest of the span from the current owners. The read gets a new tag, so earlier answers are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _)) = (op.wants(), op.begun());
@@ -220,7 +221,7 @@ impl Node {
     }
 }
 
-/// What the keyspace's plugin is asked about one key, if readers can't do without it.
+/// The plugin's input for one key of a page. `None` if the versions can be returned as they are.
 fn question(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<Question> {
     if versions.iter().all(Version::is_tombstone) {
         return None;
@@ -233,7 +234,7 @@ fn question(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Opti
     (merges && versions.len() > 1).then(|| Question::Merge(Box::new(replica::siblings(key, versions))))
 }
 
-/// What a reader sees of states of a data type: the answer, as late as the latest of them.
+/// Turns a data type's answer into the one version that a reader gets. It has the timestamp of the latest state.
 fn viewed(states: &[Version], answer: Bytes) -> Vec<Version> {
     let latest = states.iter().max_by_key(|version| version.stamp()).cloned();
     let digest = value_digest(Some(&answer));

@@ -12,8 +12,8 @@ use crate::protocol::message::{Message, Tag};
 use alloc::vec::Vec;
 
 impl Node {
-    /// A link is up (again): whatever is still wanted from this peer is asked again. Writes are known by their dots, so
-    /// a second copy does nothing.
+    /// Sends a peer all requests that it has not answered, after a reconnect. A duplicate write is harmless, because
+    /// owners recognize its dot.
     pub(crate) fn resend(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
         for tag in tags {
@@ -39,8 +39,8 @@ impl Node {
         }
     }
 
-    /// The link broke: answers under way are lost. Reads and sloppy writes look elsewhere; a forwarded write may or may
-    /// not have happened.
+    /// Handles a broken link, which loses the answers in flight. Reads and sloppy writes turn to other nodes. The
+    /// outcome of a forwarded write is unknown.
     pub(crate) fn link_lost(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
         for tag in tags {
@@ -60,6 +60,7 @@ impl Node {
         }
     }
 
+    /// Handles the deadline of an operation, or the end of its lingering.
     pub(crate) fn timed_out(&mut self, step: &mut Step<'_>, at: MonoUs, tag: Tag) {
         if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Nobody) {
             if !self.waits_for_name(step, tag) {
@@ -75,7 +76,7 @@ impl Node {
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(Kind::Forward { request, .. }) => self.forward_unknown(request),
             Some(Kind::Guest(op)) if op.thinks() => return self.thought_too_long(step, tag),
-            // Its items, or its read, have the same deadline and end it; nothing is left to do here.
+            // The items of a batch, or the read for a plugin, have the same deadline and will end the operation.
             Some(Kind::Batch(_) | Kind::Guest(_)) | None => {
                 self.deadlines.remove(&(at, tag));
                 return;
@@ -84,7 +85,8 @@ impl Node {
         self.finish(step, tag, Err(error));
     }
 
-    /// Reads whose answers are late ask everybody; sloppy writes take whoever is late for absent.
+    /// Runs the hedge timers that are due. A slow read asks all owners, and a slow sloppy write turns to fallback
+    /// nodes.
     pub(crate) fn hedge(&mut self, step: &mut Step<'_>) {
         while let Some((at, tag)) = self.hedges.first().copied().filter(|(at, _)| *at <= step.now.mono_us) {
             self.hedges.remove(&(at, tag));
@@ -111,7 +113,8 @@ impl Node {
         self.ops.insert(tag, op);
     }
 
-    /// An operation holds so many bytes by now. False when that is too much, with what all others hold.
+    /// Sets the memory use of an operation. Returns false if all operations together exceed the limit. A single
+    /// operation may exceed it alone.
     pub(crate) fn holds(&mut self, tag: Tag, bytes: usize) -> bool {
         let Some(op) = self.ops.get_mut(&tag) else { return true };
         self.ops_bytes = self.ops_bytes - op.bytes + bytes;
@@ -132,12 +135,13 @@ impl Node {
         Some(op)
     }
 
-    /// Ends an operation because the node has as much to do as it can hold.
+    /// Fails an operation with `Busy`.
     pub(crate) fn turn_away(&mut self, step: &mut Step<'_>, tag: Tag) {
         let operations = self.operations() as u64;
         self.finish(step, tag, Err(OpError::Busy { operations }));
     }
 
+    /// Replies to the waiter of an operation, and records the outcome for retries. The operation then ends or lingers.
     pub(crate) fn finish(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(op) = self.ops.get(&tag) else { return };
         let reply = match &op.kind {

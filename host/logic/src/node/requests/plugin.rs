@@ -1,13 +1,14 @@
-//! Requests for which the coordinator needs the keyspace's plugin: operations on data types, questions to them, and
-//! reads where a resolver merges values. All begin with a read of R owners.
+//! Coordinates requests that need the keyspace's plugin: operations on data types, views, and reads that merge values.
 //!
-//! An operation starts from the versions of that read and from this node's own record. The read contains all that was
-//! acknowledged before, so that a removal covers elements from any node. The own record contains all earlier operations
-//! of this node. The writer of this node's records applies the operation ([`crate::replica`]). Calls for readers go
-//! through [`Job::Ask`]. No plugin runs in this module, because a call may take long.
+//! Each request starts with a read of R owners. An operation is applied to the versions of that read and to this node's
+//! own record. The read contains all acknowledged writes, so a removal covers elements that were added through any
+//! node. The local record contains all earlier operations of this node.
 //!
-//! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver fails or is late, the read
-//! fails: clients of such keyspaces know no siblings, so a deletion among them could not be shown.
+//! No plugin runs in this module, because a call may be slow. The writer thread applies operations
+//! ([`crate::replica`]). Calls for readers go through [`Job::Ask`].
+//!
+//! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver is late or has no capacity,
+//! the read fails. Clients of such keyspaces expect no siblings, so a concurrent delete could not be shown.
 
 use super::dedup::Recalled;
 use super::write::{Basis, Update};
@@ -37,7 +38,7 @@ pub(crate) struct GuestOp {
     key: Key,
     call: PluginCall,
     begun: MonoUs,
-    /// What was read is with the code.
+    /// Set while the plugin runs, after the quorum read.
     thinks: Option<Thinks>,
 }
 
@@ -52,12 +53,11 @@ pub(crate) enum PluginCall {
     Apply(Bytes, Option<Recalled>),
 }
 
-/// What the code is asked for.
+/// The plugin call that a [`PluginOp`] waits for.
 #[derive(Debug)]
 enum Thinks {
-    /// An answer to a question.
     View,
-    /// What to show in the place of these.
+    /// The resolver merges these siblings.
     Merge { versions: Vec<Version>, context: Option<Context> },
 }
 
@@ -66,14 +66,14 @@ impl GuestOp {
         &self.request
     }
 
-    /// True when it waits for the code, and for nothing else.
+    /// Whether the quorum read is done and the plugin runs.
     pub(crate) const fn thinks(&self) -> bool {
         self.thinks.is_some()
     }
 }
 
 impl Node {
-    /// Reads the key, for what is asked about it.
+    /// Starts a request that needs the plugin, with a quorum read of its key.
     pub(crate) fn start_guest(
         &mut self,
         step: &mut Step<'_>,
@@ -95,7 +95,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the quorum read of an operation on a data type. `recalled`: what the replicas know of earlier attempts.
+    /// Starts the quorum read of an operation on a data type. For a retry, `dedup` reports on the earlier attempts.
     pub(crate) fn read_for_apply(
         &mut self,
         step: &mut Step<'_>,
@@ -107,10 +107,10 @@ impl Node {
         self.start_guest(step, client, request, key, PluginCall::Apply(operation, recalled))
     }
 
-    /// The key is read.
+    /// Passes the result of the quorum read on to the plugin.
     pub(crate) fn guest_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get(&tag) else { return };
-        // It may have failed too often meanwhile.
+        // The plugin may have been quarantined during the read.
         let (versions, context) = match self.keyspace(op.key.keyspace).and_then(quarantine).and(reply) {
             Ok(Answer::Found { versions, context, .. }) => (versions, context),
             // A read has no other kind of answer.
@@ -131,7 +131,7 @@ impl Node {
     fn apply(&mut self, step: &mut Step<'_>, tag: Tag, operation: Bytes, basis: Basis) {
         let Some(Op { waiter, deadline, kind: Kind::Guest(op), .. }) = self.remove(tag) else { return };
         let GuestOp { request, key, begun, .. } = op;
-        // During the read, this node may have been paused or cut off, and a retry may have overtaken the operation.
+        // During the read, this node may have been paused or partitioned, and a retry may have overtaken the operation.
         let retry = self.must_recall(step, &request, (&key, &operation), begun);
         let started = match retry.filter(|id| basis.recalled.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
             Some(id) => self.start_recall(step, (waiter, deadline), request, (key, operation), id),
@@ -145,13 +145,13 @@ impl Node {
         }
     }
 
-    /// How the keyspace of an operation is settled now.
+    /// The current conflict policy of the keyspace of a [`PluginOp`].
     fn guest_policy(&self, tag: Tag) -> Option<Policy> {
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get(&tag) else { return None };
         self.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
     }
 
-    /// Asks the data type.
+    /// Calls the data type to answer a query about the states that were read.
     fn view(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, text: Bytes) {
         let states: Vec<Bytes> = versions.into_iter().filter_map(|version| version.value).collect();
         let Some(policy) = self.guest_policy(tag).filter(|_| !states.is_empty()) else {
@@ -163,7 +163,7 @@ impl Node {
         self.think(step, tag, (policy.resolver, Question::View { states, text }), Thinks::View);
     }
 
-    /// Asks the resolver, if there is something to merge, and somebody to ask.
+    /// Calls the resolver to merge siblings. Replies at once if there is nothing to merge or no active resolver.
     fn merge(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, context: Option<Context>) {
         let policy = self.guest_policy(tag).filter(|policy| policy.role.sees_values());
         let resolver = policy.map_or(ResolverHash::NOBODY, |policy| policy.resolver);
@@ -181,6 +181,7 @@ impl Node {
         self.think(step, tag, (resolver, question), Thinks::Merge { versions, context });
     }
 
+    /// Starts the job that calls the plugin.
     fn think(&mut self, step: &mut Step<'_>, tag: Tag, (code, question): (ResolverHash, Question), thinks: Thinks) {
         let Some(Op { bytes, deadline: until, kind: Kind::Guest(op), .. }) = self.ops.get_mut(&tag) else { return };
         let (key, until) = (op.key.clone(), *until);
@@ -193,7 +194,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code, question, until })));
     }
 
-    /// It has answered.
+    /// Handles the result of a plugin call, and replies.
     pub(crate) fn told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
         if let Some(Op { kind: Kind::List(_), .. }) = self.ops.get(&tag) {
             return self.list_told(step, tag, told);
@@ -217,7 +218,7 @@ impl Node {
         self.finish(step, tag, reply);
     }
 
-    /// It has not answered before the deadline.
+    /// Handles a plugin call that missed the deadline.
     pub(crate) fn thought_too_long(&mut self, step: &mut Step<'_>, tag: Tag) {
         let settled = self.guest_policy(tag).is_some_and(|policy| policy.role == Role::Settler);
         let Some(Op { kind: Kind::Guest(op), .. }) = self.ops.get_mut(&tag) else { return };
@@ -229,15 +230,15 @@ impl Node {
         self.finish(step, tag, reply);
     }
 
-    /// What to say of an operation that came before, where this attempt of it comes to nothing.
+    /// The "outcome unknown" error for an operation of which this node has seen an earlier attempt. `None` otherwise.
     pub(crate) fn unknown_before(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
-        // Other nodes can tell, and clients ask them where this one refuses.
+        // A request that is marked as a retry is deduplicated by any node, so its client may safely try another one.
         let known = !request.retried && (self.memory.knows(id) || self.handed.to(id).is_some());
         known.then(|| self.forward_unknown(request))
     }
 
-    /// Whether an operation came before, and this node can't say what became of it.
+    /// Where an earlier attempt of the operation ran, if this node has seen one and cannot serve the retry itself.
     pub(crate) fn done_before(&self, request: &Request, is_owner: bool) -> Option<Before> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
         let handed = self.handed.to(id).map(|_| Before::Handed);
@@ -245,8 +246,8 @@ impl Node {
     }
 }
 
-/// The error of an operation, given what to say if it came before: who is told that nothing was done asks another node,
-/// which would do it once more.
+/// Returns `unknown`, if set, instead of an error that implies that nothing was written. After such an error the client
+/// would try another node, which would apply the operation a second time.
 pub(crate) fn unsure(unknown: Option<OpError>, error: OpError) -> OpError {
     let denies = matches!(
         error,
@@ -262,21 +263,21 @@ pub(crate) fn unsure(unknown: Option<OpError>, error: OpError) -> OpError {
     unknown.filter(|_| denies).unwrap_or(error)
 }
 
-/// Refuses what a data type in quarantine would be asked.
+/// Fails if the keyspace's data type is quarantined.
 pub(crate) fn quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
     let asked = !keyspace.typed() || !keyspace.quarantined;
     let error = || OpError::Type { error: TypeError::Quarantined(keyspace.resolver.clone()) };
     if asked { Ok(()) } else { Err(error()) }
 }
 
-/// What a reader gets to see of these.
+/// The answer to a get: the versions without tombstones.
 fn shown(versions: Vec<Version>, context: Option<Context>) -> Answer {
     let versions = versions.into_iter().filter(|version| !version.is_tombstone()).collect();
     Answer::Found { versions, context, latest: Hlc::ZERO }
 }
 
-/// What a resolver leaves of these. A new value is as late as the latest of them, and lives as long as all of them do.
-/// An answer that makes no sense is none.
+/// Applies a resolver's output to the siblings. A merged value gets their latest timestamp and their earliest expiry.
+/// An invalid output leaves the siblings unchanged.
 pub(crate) fn settled(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
     match merged {
         Merged::Value(value) => {
@@ -293,10 +294,10 @@ pub(crate) fn settled(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
     }
 }
 
-/// Where an operation was done before.
+/// Where an earlier attempt of an operation ran.
 pub(crate) enum Before {
-    /// By an owner that it was handed to.
+    /// On the owner that this node forwarded it to.
     Handed,
-    /// By this node when it was an owner.
+    /// On this node, when it still was an owner.
     Here,
 }

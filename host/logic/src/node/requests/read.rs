@@ -1,4 +1,4 @@
-//! Reads of one key that this node coordinates. [`crate::coordinator::get`] decides which owners to ask.
+//! Coordinates the quorum read of one key. [`crate::coordinator::get`] decides which owners to ask.
 
 use crate::coordinator::get;
 use crate::model::id::{Key, NodeId};
@@ -8,7 +8,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use alloc::vec::Vec;
 
-/// How often a read of a session asks the owners again, while none has the version that the session has seen.
+/// The interval at which a read with a session token retries, until an owner has the version that the session has seen.
 const ASK_AGAIN_US: u64 = 100_000;
 
 impl Node {
@@ -26,12 +26,13 @@ impl Node {
         Ok(())
     }
 
-    /// A session's timestamp, or zero once it is sealed. Then all owners agree, and may have purged its tombstone.
+    /// Returns a session's timestamp, or zero if the GC watermark covers it. Below the watermark all owners agree, and
+    /// may have purged the tombstone with that timestamp.
     pub(crate) fn unsealed(&self, key: &Key, floor: Hlc) -> Hlc {
         if floor > Hlc::ZERO && floor > self.state.sealed(self.place_of(key).1).clock { floor } else { Hlc::ZERO }
     }
 
-    /// The answers to a read are late, or too old for its session.
+    /// Asks more owners, because the answers to a read are slow or too old for its session.
     pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
         let again_at = step.now.mono_us + ASK_AGAIN_US;
@@ -60,10 +61,10 @@ impl Node {
         }
     }
 
-    /// How long a read waits before it asks everybody, microseconds: what 99 of 100 recent ones took, within bounds.
+    /// How long a read waits before it asks all owners, in microseconds: the p99 latency of recent reads, within
+    /// limits.
     ///
-    /// Reads that asked everybody count as long as they took, so an owner that never answers in time moves the figure
-    /// up to its bound, and no further.
+    /// Hedged reads count with their full latency. So an owner that is always slow raises the delay to the upper limit.
     #[must_use]
     pub fn hedge_after_us(&self) -> u64 {
         let (least, most) = (self.limits.hedge_after_min_ms * 1_000, self.limits.hedge_after_ms * 1_000);
@@ -71,7 +72,7 @@ impl Node {
     }
 
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
-        // One that was declared dead may have been taken for an owner that holds everything, so that others can go on.
+        // If this node was declared dead, a move may have counted it as complete without its data. It must not answer.
         let dead = !self.state.has_living(self.me);
         if owner == self.me && (dead || self.is_closed_for(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
             self.found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
@@ -84,10 +85,10 @@ impl Node {
         }
     }
 
-    /// An owner answered a read.
+    /// Handles an owner's answer to a read.
     pub(crate) fn found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
-            // An owner of an earlier release takes the question for a read, and knows no receipts.
+            // An owner of an earlier release has no receipts, and answers a deduplication request like a read.
             self.recalled(step, tag, owner, &WriteOutcome::Recalled(None));
             return;
         };
@@ -96,7 +97,7 @@ impl Node {
             return;
         }
         if let ReadOutcome::StaleEpoch { current } = outcome {
-            // Others may still make the quorum, in the epoch that they and we are in.
+            // Keep the read running: owners that are still in this node's epoch may complete the quorum.
             if current > self.state.epoch {
                 self.awaiting_epoch.insert(tag, current);
             } else {
@@ -113,10 +114,11 @@ impl Node {
         }
     }
 
+    /// Carries out the next action of a read.
     pub(crate) fn read_on(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
         match next {
             get::Next::Wait => {}
-            // The table changed while it was asked.
+            // The owners changed during the read, so its quorum does not count.
             get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
             get::Next::Done(reply) => {
                 if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {

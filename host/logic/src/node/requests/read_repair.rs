@@ -1,7 +1,7 @@
-//! Read repair: owners that a read found behind get what they lack, after the reply.
+//! Read repair: after the reply, the coordinator sends stale owners the versions that they lack.
 //!
-//! Nobody waits for it and nothing was promised, so it asks for no fsync: what a power cut takes back, the next read
-//! finds again. For the same reason it may be left out where too much is under way.
+//! No client waits for a repair, so it needs no fsync. If a power cut loses it, the next read repairs the key again.
+//! Repairs are also skipped if too many are in flight.
 
 use super::linger::After;
 use crate::cluster::{Keyspace, TableDigest};
@@ -15,13 +15,13 @@ use crate::protocol::message::{Message, Tag};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// Repairs that were sent and not answered yet.
+/// The read repairs in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// Bytes of each.
+    /// The value size of each repair.
     under_way: BTreeMap<Tag, usize>,
     bytes: usize,
-    /// When each is taken for lost, in order. Answered ones stay until they are in front.
+    /// The deadline of each repair, earliest first. The entry of an answered repair stays until it reaches the front.
     until: VecDeque<(MonoUs, Tag)>,
 }
 
@@ -39,7 +39,7 @@ impl Repairs {
         }
     }
 
-    /// Whoever did not answer by now will not.
+    /// Forgets the repairs whose deadline has passed.
     pub(crate) fn expire(&mut self, now_us: MonoUs) {
         while let Some((_, tag)) = self.until.front().copied().filter(|(at, _)| *at <= now_us) {
             self.answered(tag);
@@ -50,14 +50,13 @@ impl Repairs {
         self.until.front().map(|(at, _)| *at)
     }
 
-    /// Repairs without an answer.
     pub(crate) fn len(&self) -> usize {
         self.under_way.len()
     }
 }
 
 impl Node {
-    /// Mends what a read saw so far. Each owner gets each merged record at most once.
+    /// Repairs the stale owners that a successful read has found so far. An owner gets each merged record at most once.
     pub(crate) fn repair(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         if after != After::Success {
@@ -71,12 +70,12 @@ impl Node {
         self.give(step, &key, repairs);
     }
 
-    /// Sends owners what they lack of a key.
+    /// Sends owners the versions of `key` that they lack.
     pub(crate) fn give(&mut self, step: &mut Step<'_>, key: &Key, repairs: Vec<Repair>) {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, past } in repairs {
-            // What is closed is mended by comparisons: this may have been read before it was deleted.
+            // Leave closed epochs to anti-entropy: the version may have been deleted since it was read.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
@@ -111,14 +110,14 @@ impl Node {
         }
     }
 
-    /// The bounds are looked at before each owner's repair, which may take them a record beyond.
+    /// Whether a repair can go to `owner` now. The limits are checked before sending, so one record may exceed them.
     fn may_repair(&self, owner: NodeId) -> bool {
         let there = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { under_way, bytes, .. } = &self.repairs;
         there && under_way.len() < self.limits.repairs_max && *bytes < self.limits.repairs_bytes_max
     }
 
-    /// An answer to a repair: whatever it is, it is no longer under way.
+    /// Ends a repair, whatever the owner answered.
     pub(crate) fn mended(&mut self, tag: Tag) {
         self.repairs.answered(tag);
     }

@@ -1,8 +1,8 @@
 //! Serves the polls of watchers ([`crate::protocol::watch`]).
 //!
 //! A watcher follows one owner of a partition. That owner finds changed keys in its change log and reads them from its
-//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner replays: it reads the span
-//! from a quorum, stores what it lacks itself, and returns what is newer than the watcher's sealed epoch.
+//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner replays. It reads the span
+//! from a quorum, stores the versions that it lacks, and returns those newer than the watcher's GC watermark.
 
 mod log;
 
@@ -29,10 +29,10 @@ use log::{ChangeLog, Scope};
 
 /// After its store has refused a write, a node leaves watchers to the other owners for this time.
 const STORE_PAUSE_US: u64 = 2_000_000;
-/// How often a node looks for partitions that are no longer watched.
+/// How often a node checks for partitions that are no longer watched.
 const SWEEP_US: u64 = 1_000_000;
 
-/// What a node keeps for watchers.
+/// A node's state for serving watches.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     log: ChangeLog,
@@ -41,7 +41,7 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Leaves watchers to the other owners for a while if this node's store could not take a write.
+    /// Leaves watchers to the other owners for a while if this node's store could not store a write.
     pub(crate) const fn pause_if_refused(&mut self, now_us: MonoUs, outcome: &WriteOutcome) {
         if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
             self.paused_until = now_us + STORE_PAUSE_US;
@@ -54,7 +54,7 @@ impl Watches {
 pub(crate) struct WatchOp {
     poll: Poll,
     reset: bool,
-    /// Writes by which this node catches up with the other owners. The answer waits for them.
+    /// The number of unfinished writes by which this node catches up with the other owners. The answer waits for them.
     writes: usize,
     answer: Option<Polled>,
 }
@@ -128,7 +128,7 @@ impl Node {
         Source { node: self.me, incarnation: self.incarnation, position }
     }
 
-    /// The cursor of a watcher that has received all that this node has stored.
+    /// The cursor of a watcher that has received every change that this node has stored.
     fn cursor_at_head(&self, span: &Span) -> Cursor {
         let since = Since::Sealed(self.state.sealed(span.partition).epoch);
         Cursor { since, source: Some(self.source(self.watches.log.head())), pass: None }
@@ -146,7 +146,7 @@ impl Node {
         matches!(since, Since::Sealed(epoch) if epoch < purged)
     }
 
-    /// Continues the pass of a poll, or begins one. Returns what to read.
+    /// Continues the pass of a poll, or begins a new pass. Returns the page to read.
     fn next_page(&self, op: &mut WatchOp) -> (Listing, Watched) {
         let watched = self.logged_keys(&mut op.poll).map_or_else(|| self.replay(op), Watched::Keys);
         let Poll { span, show, cursor, .. } = &op.poll;
@@ -156,7 +156,7 @@ impl Node {
         (Listing { span, show: *show, limit: self.limits.page_records_max, scans }, watched)
     }
 
-    /// The sorted keys of a pass over the change log. `None`: the poll needs a replay, or is within one.
+    /// The sorted keys of a pass over the change log. `None` if the poll needs a replay, or is in the middle of one.
     fn logged_keys(&self, Poll { span, cursor, .. }: &mut Poll) -> Option<Vec<Bytes>> {
         let (log, position) = (&self.watches.log, self.position(cursor)?);
         let keys_max = self.limits.page_records_max as usize;
@@ -171,7 +171,7 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Continues or begins a replay. It continues also if the log overflows meanwhile, so a slow watcher gets on.
+    /// Continues or begins a replay. A replay survives an overflow of the log, so a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
@@ -189,7 +189,8 @@ impl Node {
         }
     }
 
-    /// Stores what a replay found at other owners. Otherwise a late write could show the watcher an older version.
+    /// Stores the versions that a replay found on other owners. Otherwise a late write could show the watcher an older
+    /// version.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -204,7 +205,7 @@ impl Node {
         let place = self.place_of(key);
         let mut beside = Vec::new();
         for version in &missing {
-            // Only anti-entropy may bring versions of a closed epoch. The watcher tries again until it has.
+            // Only anti-entropy may transfer versions of a closed epoch. The watcher retries until they are here.
             if self.is_closed_for(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.turn_away(step, tag);
             }
@@ -221,14 +222,14 @@ impl Node {
         }
     }
 
-    /// A write of [`Self::catch_up`] has ended.
+    /// Handles the end of a write that [`Self::catch_up`] started.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;
         if outcome.is_held() { self.answer_poll(step, tag) } else { self.turn_away(step, tag) }
     }
 
-    /// The page of a poll was read.
+    /// Advances the cursor of a poll after its page was read, and answers the poll.
     pub(crate) fn watch_listed(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         let Ok(Answer::Listed { found, rest, read_bytes, .. }) = reply else { return self.finish(step, tag, reply) };
@@ -282,7 +283,7 @@ impl Node {
         }
     }
 
-    /// A poll has waited without a change, or its page took too long.
+    /// Ends a poll at its deadline: no change arrived, or reading its page took too long.
     pub(crate) fn watch_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         if !op.poll.waits {
@@ -293,7 +294,7 @@ impl Node {
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
-    /// Sends away the watchers of partitions that this node has lost, and of dropped keyspaces.
+    /// Fails the polls of partitions that this node has lost, and of dropped keyspaces.
     pub(crate) fn watch_cluster(&mut self, step: &mut Step<'_>) {
         let (state, me) = (&self.state, self.me);
         let is_lost = |(keyspace, partition)| {

@@ -31,7 +31,7 @@ pub(crate) enum Update {
     Apply(Bytes, Basis),
 }
 
-/// What an operation starts from: what R owners hold, and what they said about earlier attempts.
+/// The input of an operation on a data type: the result of its quorum read, and for a retry the deduplication result.
 pub(crate) struct Basis {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
@@ -39,14 +39,15 @@ pub(crate) struct Basis {
 }
 
 impl Basis {
-    /// How the operation is applied, what its version supersedes, and the claim of a retry.
+    /// Returns the operation for the local store, the context that its version supersedes, and the claim of a retry.
     fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
         let Self { versions: mut seen, mut context, recalled } = self;
         let claim = recalled.as_ref().map(|recalled| recalled.claim);
         let mut deed = Deed::Operate(operation);
         if let Some((dot, record)) = recalled.and_then(|recalled| recalled.known) {
             deed = Deed::Again(dot);
-            // One read more: each side drops what the other one knows to be superseded.
+            // Merge the record of the replica with the receipt into the read. Each side drops what the other has
+            // superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -58,7 +59,7 @@ impl Basis {
     }
 }
 
-/// When the value of a put expires, in Unix milliseconds. Zero: never.
+/// When the value of a put expires, in Unix milliseconds. Zero means never.
 fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
     if !keyspace.takes_lifetimes() {
         return 0;
@@ -152,7 +153,7 @@ impl Node {
         }
     }
 
-    /// Sends a write out, or out again under a new tag.
+    /// Sends a write that has a new tag to its owners. A sloppy write also starts its timer for fallback nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         op.table = self.tables.of(op.version.epoch);
@@ -163,8 +164,8 @@ impl Node {
         self.call_stand_ins(step, tag);
     }
 
-    /// A new version of this moment, with a timestamp above `above`. In a causal keyspace its dot has no counter yet:
-    /// our own disk will say.
+    /// Creates a version with a timestamp greater than `above`. In a causal keyspace the counter of its dot is zero
+    /// until the local store allocates it.
     fn version(
         &mut self,
         step: &Step<'_>,
@@ -180,8 +181,9 @@ impl Node {
         Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value }
     }
 
-    /// Sends a write's version to the owners that have not answered it, or to one of them. One without a name goes to
-    /// our own disk, once, and nowhere else.
+    /// Sends a write to all owners that have not answered, or to the owner `only`.
+    ///
+    /// A version that lacks its dot goes only to the local store, which allocates the dot. It is never resent.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let (me, busy) = (self.me, self.is_closed_for(self.place_of(&op.key)));
@@ -202,7 +204,8 @@ impl Node {
             only
         };
         let (durability, policy, table, ordered) = (op.durability, op.policy, op.table, op.is_ordered());
-        // Above everything acknowledged it is by now: an owner that holds something later merges it.
+        // After the reply the write is sent like a repair, so an owner with a later timestamp merges it. It is already
+        // ordered after all writes that were acknowledged before it.
         let fresh = *waiter != Waiter::Nobody;
         let asked = || {
             let plain = WriteAsked::plain(op.key.clone(), op.version.clone(), op.past.clone(), fresh, durability);
@@ -222,13 +225,15 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // Last: it may be the end of the operation.
+        // Report the local refusal last, because it may end the operation.
         if refused {
             self.written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
     }
 
-    /// An owner answered a write.
+    /// Handles the answer of an owner or a fallback node to a write. Replies to the client once the quorum is decided.
+    ///
+    /// Deduplication, hint delivery and read repair get the same type of answer, and are dispatched from here.
     pub(crate) fn written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             if !self.recalled(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
@@ -240,7 +245,7 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // There is nothing above it. Only damage makes such a timestamp, so it is this owner's alone.
+        // No timestamp is greater than `Hlc::LAST`. Only corruption produces it, so treat it as this owner's refusal.
         let refused = WriteOutcome::Refused(Refused::StampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleStamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -248,7 +253,7 @@ impl Node {
         };
         let next = op.answered(owner, outcome);
         if let WriteOutcome::Minted { .. } | WriteOutcome::Applied { .. } = outcome {
-            // Now that it has a name, the other owners get it.
+            // The local store has allocated the dot, so the write can go to the other owners.
             self.send_write(step, tag, None);
         }
         match next {
@@ -259,28 +264,29 @@ impl Node {
                 self.awaiting_epoch.insert(tag, epoch);
             }
             put::Next::AwaitEpoch { .. } => self.restamp(step, tag, Hlc::ZERO),
-            // The table changed while it was asked.
+            // The owners changed during the write, so its quorum does not count.
             put::Next::Done(_) if self.is_outdated(tag) => self.restamp(step, tag, Hlc::ZERO),
             put::Next::Done(reply) => self.finish(step, tag, reply),
         }
     }
 
-    /// Writes again, above `above` and in the current epoch, under a new tag, so that answers to the one before are not
-    /// taken for answers to this one. The version has a new dot, which supersedes the first one's by its stamp. Not so
-    /// in a causal keyspace, where somebody may have seen the first one and written over it: the dot stays, so that it
-    /// is past under any stamp.
+    /// Restarts a write in the current epoch, with a timestamp greater than `above`. It gets a new tag, so answers to
+    /// the earlier attempt are ignored.
+    ///
+    /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
+    /// it keeps its dot. A client may have read and overwritten the earlier attempt, which must stay superseded.
     pub(crate) fn restamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let seats = self.seats(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
-        // Nobody but an owner names it.
+        // Only an owner can allocate the dot.
         let names = |seats: &Seats| !op.is_nameless() || seats.owners.contains(&self.me);
         let seats = match seats {
             Ok(seats) if names(&seats) => seats,
-            // It was dropped with all that owners hold of it.
+            // The keyspace was dropped, and with it any copy of this write.
             Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }
-            // Owners may hold what was sent before, whatever stands in the way now.
+            // Owners may have stored the earlier attempt, so the outcome is unknown, whatever the error is.
             _ if !op.is_nameless() || op.is_again() => return self.finish(step, tag, Err(op.timed_out())),
             Ok(_) => return self.finish(step, tag, Err(OpError::NotNamed { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),
@@ -288,7 +294,7 @@ impl Node {
         let Some(mut taken) = self.remove(tag) else { return };
         let Kind::Write { op, .. } = &mut taken.kind else { return };
         let Version { value, expires_ms, .. } = op.version.clone();
-        // Our clock does not follow a timestamp that is far ahead of it.
+        // Pass the old timestamp too: it may be so far ahead that this node's clock did not follow it.
         let mut version = self.version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
             version.dot = op.version.dot;

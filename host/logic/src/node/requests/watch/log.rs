@@ -1,4 +1,4 @@
-//! The change log: keys that this node wrote last, in memory, and only where a client watches.
+//! The change log: an in-memory ring buffer of the keys that this node wrote last. It covers only watched keys.
 
 use crate::model::id::{KeyspaceId, PartitionId, Place};
 use crate::model::time::MonoUs;
@@ -8,7 +8,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Memory of an entry beside its key.
+/// The memory of an entry, without its key.
 const ENTRY_BYTES: usize = 64;
 
 /// The keys of a feed. A watch within one partition key needs only its bucket, so most writes are not recorded for it.
@@ -26,7 +26,7 @@ impl Scope {
         Self { keyspace: span.keyspace, partition: span.partition, bucket: only.map(|place| place.bucket) }
     }
 
-    /// The two scopes that have the keys of a bucket.
+    /// The two scopes that contain a bucket: the whole partition, and the bucket alone.
     pub(super) fn around(keyspace: KeyspaceId, Place { partition, bucket }: Place) -> [Self; 2] {
         [None, Some(bucket)].map(|bucket| Self { keyspace, partition, bucket })
     }
@@ -47,7 +47,7 @@ pub(super) struct ChangeLog {
 /// The entries of one scope.
 #[derive(Debug, Default)]
 struct Feed {
-    /// It has all entries from this position on.
+    /// The feed has all its entries from this position on.
     first: u64,
     entries: VecDeque<Entry>,
     /// Polls that wait for an entry in their span.
@@ -89,7 +89,7 @@ impl ChangeLog {
         feed.polled_us = now_us;
     }
 
-    /// The entries of a span from a position on. `None`: some of them are lost.
+    /// The entries of a span from a position on. `None` if the log no longer has all of them.
     pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a Entry>> {
         let feed = self.feeds.get(&Scope::of(span)).filter(|feed| (feed.first..=self.head).contains(&position))?;
         let at = feed.entries.partition_point(|entry| entry.position < position);
@@ -133,12 +133,12 @@ impl ChangeLog {
         woken
     }
 
-    /// Stops recording the scopes that no watcher has polled since that moment.
+    /// Stops recording the scopes that no watcher has polled since `since_us`.
     pub(super) fn close_unpolled(&mut self, since_us: MonoUs) {
         self.remove(|_, feed| feed.waiting.is_empty() && feed.polled_us < since_us);
     }
 
-    /// Stops recording these partitions. Returns whether there were any.
+    /// Stops recording the partitions that `closes` selects. Returns whether there were any.
     pub(super) fn close(&mut self, closes: impl Fn((KeyspaceId, PartitionId)) -> bool) -> bool {
         self.remove(|scope, _| closes((scope.keyspace, scope.partition)))
     }
