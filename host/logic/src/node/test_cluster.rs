@@ -1,4 +1,4 @@
-//! A few nodes with disks and a network that delivers in order, unless a test cuts it.
+//! A test cluster: a few nodes with in-memory disks, and a network that delivers in order unless a test cuts it.
 
 use super::{Node, NodeOptions, SyncFigures};
 use crate::cluster::gossip::GossipSettings;
@@ -22,18 +22,19 @@ pub(super) struct Town {
     pub(super) state: State,
     pub(super) nodes: BTreeMap<NodeId, (Node, Disk)>,
     pub(super) now: Now,
-    /// Messages in flight: from, to, what.
+    /// Messages in flight: sender, receiver and message.
     pub(super) wire: VecDeque<(NodeId, NodeId, Message)>,
-    /// Entries on their way into the epoch log.
+    /// Entries that were proposed and are not yet in the epoch log.
     pub(super) log: VecDeque<Entry>,
-    /// Messages delivered so far, and after how many the next ones are lost.
+    /// The number of messages delivered so far.
     pub(super) delivered: usize,
+    /// Messages after this number are lost.
     pub(super) cut_after: usize,
     pub(super) records_read: usize,
     pub(super) replies: Vec<(Ticket, Reply)>,
-    /// What is wrong with the resolvers of some nodes.
+    /// Resolver faults, by node.
     pub(super) rules: BTreeMap<NodeId, Rules>,
-    /// Partitions that disks are dropping, if that takes time: which ones, and what a node hears when it is done.
+    /// If set, jobs that drop a partition do not complete by themselves. Their outcomes are queued here.
     pub(super) drops: Option<Vec<(NodeId, PartitionId, Done)>>,
 }
 
@@ -70,9 +71,9 @@ impl Town {
         town
     }
 
-    /// Another node joins, and shall own its share.
+    /// Adds a node to the cluster, and requests a ring change that gives it partitions.
     pub(super) fn join(&mut self, id: u64, limits: &Limits) {
-        let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the last one");
+        let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the new member");
         self.state.members.insert(NodeId(id), member);
         self.state.asked += 1;
         let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
@@ -85,32 +86,32 @@ impl Town {
         }
     }
 
-    /// The process of a node ends, and another one starts with its disk.
+    /// Restarts a node with the same disk.
     pub(super) fn start_again(&mut self, id: u64, limits: &Limits) {
         let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
         let unsure = crate::replica::scrub::unsure(self.disk(id)).expect("the disk reads");
         let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure });
-        self.nodes.get_mut(&NodeId(id)).expect("a node of the town").0 = node;
+        self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
             self.link(NodeId(id), peer);
         }
     }
 
-    /// A stream to a peer is up, and with the one that comes from there its clock.
+    /// Brings up the link from `id` to `peer`, and reports the peer's feature level and clocks.
     fn link(&mut self, id: NodeId, peer: NodeId) {
         self.feed(id, Input::Link { peer, up: true });
         self.feed(id, Input::Supports { peer, level: LEVEL });
         self.feed(id, Input::Clock { from: peer, clock: self.clocks(peer) });
     }
 
-    /// What the frames of a node say of its clocks.
+    /// The clocks that a node's frames carry.
     pub(super) fn clocks(&self, node: NodeId) -> Clocks {
         let (hybrid, wall_ms) = (self.nodes.get(&node).map(|(node, _)| node.clock()), self.now.wall_ms);
         Clocks { hybrid: hybrid.unwrap_or_default().max(Hlc::from_ms(wall_ms)), wall_ms }
     }
 
-    /// Everybody hears of the state of the epoch log.
+    /// Sends the current cluster state to all nodes.
     pub(super) fn tell(&mut self) {
         let state = Arc::new(self.state.clone());
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -119,9 +120,9 @@ impl Town {
         }
     }
 
-    /// The leader does what is due.
+    /// Applies the entry that the leader of the epoch log would propose next.
     pub(super) fn lead(&mut self) {
-        let due = self.state.due().expect("something is due");
+        let due = self.state.due().expect("an entry is due");
         self.apply(&due);
     }
 
@@ -129,7 +130,7 @@ impl Town {
         &self.nodes[&NodeId(id)].1
     }
 
-    /// Writes to one node's disk alone, as if the others had been away.
+    /// Writes to one node's disk only, as if the other nodes had been down.
     pub(super) fn write(&mut self, id: u64, name: &str, at: u64) {
         let version = Version { epoch: self.state.epoch, ..version(id, at, Hlc(at), Some("v")) };
         let jobs = [WriteJob { fresh: false, ..job(&key(name), version) }];
@@ -141,7 +142,7 @@ impl Town {
         let rules = self.rules.get(&id).copied().unwrap_or(Rules::Work);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
-            let (node, disk) = self.nodes.get_mut(&id).expect("a node of the town");
+            let (node, disk) = self.nodes.get_mut(&id).expect("a node of the cluster");
             let mut out = Vec::new();
             node.step(self.now, input, &rules, &mut out);
             for effect in out {
@@ -177,7 +178,7 @@ impl Town {
         }
     }
 
-    /// The epoch log has one more entry, and everybody hears of it at once. A refused one changes nothing.
+    /// Appends an entry to the epoch log, and publishes the new state at once. A refused entry changes nothing.
     pub(super) fn apply(&mut self, entry: &Entry) {
         if self.state.apply(entry).is_ok() {
             self.tell();
@@ -185,6 +186,7 @@ impl Town {
         self.deliver();
     }
 
+    /// Advances time in steps of 100 ms. Each step ticks all nodes and delivers their messages.
     pub(super) fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(100) {
             self.now.mono_us += 100_000;

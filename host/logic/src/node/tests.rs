@@ -1,4 +1,5 @@
-//! Claims about one node that is fed by hand. Whole clusters live in `tests/sim`.
+//! Unit tests of [`Node`](super::Node), with scripted inputs or a small test cluster. Full simulations are in
+//! `tests/sim`.
 
 mod answers;
 mod causal;

@@ -1,5 +1,5 @@
-//! Answers that a peer sent into a stream that had just closed are asked for again when its next stream arrives, and
-//! not after the long time that a question may take.
+//! Answers that were lost with a closed stream are requested again when the peer reconnects, without waiting for a
+//! timeout.
 
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
@@ -11,13 +11,13 @@ use crate::testing::key;
 const ASKS: NodeId = NodeId(1);
 const ANSWERS: NodeId = NodeId(2);
 
-/// Nodes compare only when they are asked to, and wait long for an answer.
+/// A cluster that runs anti-entropy and scrub only on demand.
 fn town() -> Town {
     Town::new(&Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, ..Limits::default() })
 }
 
 impl Town {
-    /// Delivers everything but the answers of one node to another one, for a while.
+    /// For two seconds, delivers all messages except the answers from node 2 to node 1.
     fn lose_answers(&mut self) {
         for _ in 0..20 {
             while let Some((from, to, message)) = self.wire.pop_front() {
@@ -33,7 +33,7 @@ impl Town {
 }
 
 #[test]
-fn comparisons_ask_again() {
+fn anti_entropy_resends_its_requests_after_a_reconnect() {
     let mut town = town();
     for i in 0..40 {
         town.write(1 + i % 2, &format!("key {i}"), 10 + i);
@@ -51,7 +51,7 @@ fn comparisons_ask_again() {
 }
 
 #[test]
-fn a_node_with_a_damaged_record_asks_again() {
+fn scrub_resends_its_fetch_after_a_reconnect() {
     let mut town = town();
     for id in 1..=3 {
         town.write(id, "k", 10);

@@ -1,4 +1,4 @@
-//! Writes of causal keyspaces, from their own disk to the other owners.
+//! Tests of writes in causal keyspaces: the local store allocates the dot, and then the other owners get the write.
 
 use super::solo::{Solo, own_write, reply, sends, tag};
 use crate::model::context::Context;
@@ -45,7 +45,7 @@ fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Ef
     solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))))
 }
 
-/// Dots and pasts of writes that go to peers.
+/// The writes to peers among the effects: receiver, dot counter and superseded dots.
 fn writes(effects: &[Effect]) -> Vec<(NodeId, u64, Context)> {
     let write = |(to, message)| match message {
         Message::Write { version, past, .. } => Some((to, version.dot.counter, past)),
@@ -55,7 +55,7 @@ fn writes(effects: &[Effect]) -> Vec<(NodeId, u64, Context)> {
 }
 
 #[test]
-fn nobody_hears_of_a_write_before_our_own_disk_has_named_it() {
+fn a_write_is_replicated_only_after_the_local_store_allocates_its_dot() {
     let mut solo = solo();
     let out = solo.ask(Request { context: Some(seen()), ..put("v") });
     assert!(sends(&out).is_empty(), "{out:?}");
@@ -66,11 +66,11 @@ fn nobody_hears_of_a_write_before_our_own_disk_has_named_it() {
     let mut knows = seen();
     knows.add(Dot { node: ME, incarnation: Incarnation(1), counter: 40 });
     let Some(Ok(Answer::Written { acks: 2, context, .. })) = reply(&out) else { panic!("{out:?}") };
-    assert_eq!(context, Some(knows), "what it had seen, and itself");
+    assert_eq!(context, Some(knows), "the client's context plus the new dot");
 }
 
 #[test]
-fn with_w_1_the_other_owners_get_it_all_the_same() {
+fn with_w_1_the_other_owners_still_get_the_write() {
     let mut solo = solo();
     let out = solo.ask(Request { quorum: Some(1), ..put("v") });
     let out = minted(&mut solo, &out, 40);
@@ -79,7 +79,7 @@ fn with_w_1_the_other_owners_get_it_all_the_same() {
 }
 
 #[test]
-fn a_disk_that_can_not_name_it_leaves_nothing_and_says_so() {
+fn a_write_fails_without_a_trace_if_the_local_store_allocates_no_dot() {
     let mut solo = solo();
     for refused in [Refused::DiskFull, Refused::TooManySiblings, Refused::Store] {
         let out = solo.ask(put("v"));
@@ -87,7 +87,7 @@ fn a_disk_that_can_not_name_it_leaves_nothing_and_says_so() {
         match (refused, reply(&out)) {
             (Refused::DiskFull, Some(Err(OpError::NotNamed { refused }))) => assert!(refused.contains("disk is full")),
             (Refused::TooManySiblings, Some(Err(OpError::TooManySiblings { max: 64, acks: 0, .. }))) => {}
-            // Perhaps it is there after all: nobody else may try.
+            // The store may have written it despite the error, so no other owner may try.
             (Refused::Store, Some(Err(OpError::QuorumLost { acks: 0, .. }))) => {}
             other => panic!("{other:?}"),
         }
@@ -97,7 +97,7 @@ fn a_disk_that_can_not_name_it_leaves_nothing_and_says_so() {
 }
 
 #[test]
-fn a_stranger_asks_the_next_owner_when_one_can_not_name_it() {
+fn a_non_owner_tries_the_next_owner_if_one_cannot_allocate_the_dot() {
     let state = formed(5, (3, 2, 2));
     let mut solo = Solo::member(stranger(&state, &cart()).0, &state);
     let mut out = solo.ask(put("v"));
@@ -118,7 +118,7 @@ fn a_stranger_asks_the_next_owner_when_one_can_not_name_it() {
 }
 
 #[test]
-fn a_write_that_is_stamped_anew_keeps_its_dot() {
+fn a_retimestamped_write_keeps_its_dot() {
     let mut solo = solo();
     let out = solo.ask(put("v"));
     let out = minted(&mut solo, &out, 40);
@@ -133,7 +133,7 @@ fn a_write_that_is_stamped_anew_keeps_its_dot() {
 }
 
 #[test]
-fn a_stamp_that_our_own_disk_finds_too_old_is_none_that_anybody_saw() {
+fn a_timestamp_that_the_local_store_refuses_reaches_no_peer() {
     let mut solo = solo();
     let out = solo.ask(put("v"));
     let job = own_write(&out).0;
@@ -144,7 +144,7 @@ fn a_stamp_that_our_own_disk_finds_too_old_is_none_that_anybody_saw() {
 }
 
 #[test]
-fn another_epoch_between_the_name_and_the_sending_changes_the_stamp_alone() {
+fn an_epoch_change_after_the_dot_is_allocated_keeps_the_dot() {
     let mut solo = solo();
     let out = solo.ask(put("v"));
     let out = minted(&mut solo, &out, 40);
@@ -156,14 +156,14 @@ fn another_epoch_between_the_name_and_the_sending_changes_the_stamp_alone() {
 }
 
 #[test]
-fn a_disk_that_names_it_after_the_deadline_owes_it_to_the_others() {
+fn a_dot_allocated_after_the_deadline_leaves_hints_for_the_other_owners() {
     let mut solo = solo();
     let asked = Request { request_id: Some(9), deadline_ms: Some(100), ..put("v") };
     let sent = solo.ask(asked.clone());
     let out = solo.after(101);
     assert!(matches!(reply(&out), Some(Err(OpError::Timeout { acks: 0, .. }))), "{out:?}");
     solo.after(2_000);
-    assert!(solo.is_idle() && !solo.is_still(), "it waits for the name");
+    assert!(solo.is_idle() && !solo.is_still(), "the write waits for its dot");
     assert_eq!(solo.refusal(asked.clone()), Err(OpError::UnderWay));
     let out = minted(&mut solo, &sent, 40);
     let kept = |effect: &Effect| {
@@ -172,25 +172,25 @@ fn a_disk_that_names_it_after_the_deadline_owes_it_to_the_others() {
     };
     assert_eq!(out.iter().filter(|effect| kept(effect)).count(), 2, "{out:?}");
     assert!(solo.is_still());
-    // And a retry is the same write.
+    // A retry continues the same write, with the same dot.
     let out = solo.ask(asked);
     assert_eq!(writes(&out).iter().map(|(_, counter, _)| *counter).collect::<Vec<_>>(), [40, 40]);
     assert_eq!(own_write(&out).1.dot.counter, 40);
 }
 
 #[test]
-fn a_delete_must_say_what_it_has_seen() {
+fn a_delete_needs_a_context() {
     let mut solo = solo();
     let delete = || Request::new(Operation::Delete { key: cart() });
     assert_eq!(solo.refusal(delete()), Err(OpError::ContextNeeded));
     let items = vec![Item { key: cart(), value: None, context: None, expires_ms: None }];
     assert_eq!(solo.refusal(Request::new(Operation::Batch { items })), Err(OpError::ContextNeeded));
     let out = solo.ask(Request { context: Some(Context::default()), ..delete() });
-    assert!(own_write(&out).1.is_tombstone(), "one who saw that there is nothing may");
+    assert!(own_write(&out).1.is_tombstone(), "an empty context is enough");
 }
 
 #[test]
-fn contexts_belong_to_causal_keyspaces() {
+fn a_context_is_refused_in_a_keyspace_that_is_not_causal() {
     let mut solo = solo();
     let plain = Request::new(Operation::Put { key: key("k"), value: Bytes::new() });
     assert!(matches!(solo.refusal(Request { context: Some(seen()), ..plain }), Err(OpError::Invalid(_))));
@@ -213,5 +213,5 @@ fn each_item_of_a_batch_has_its_own_context() {
     };
     let jobs: Vec<_> = out.iter().filter_map(job).collect();
     assert_eq!((&jobs[0].0, &jobs[1].0), (&seen(), &Context::default()));
-    assert!(jobs[0].1 < jobs[1].1, "a clock of its own for each");
+    assert!(jobs[0].1 < jobs[1].1, "each item has its own clock reading");
 }

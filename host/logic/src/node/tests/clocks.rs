@@ -1,4 +1,4 @@
-//! Claims about clocks that are wrong, and about clocks that were set back.
+//! Tests of clock skew, and of clocks that were set back.
 
 use super::solo::{Solo, own_write, reply, sends, stamp, tag, write_of};
 use crate::model::id::{Epoch, NodeId};
@@ -20,18 +20,18 @@ fn put(name: &str) -> Request {
     Request::new(Operation::Put { key: key(name), value: Bytes::from_static(b"v") })
 }
 
-/// Node 1 of three, all of them owners, majorities needed.
+/// Node 1 of three, with N = 3 and R = W = 2.
 fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// A peer's hybrid clock is ahead by this much, and its wall clock is right.
+/// Reports a peer whose hybrid clock is `by_ms` ahead, and whose wall clock is correct.
 fn ahead(solo: &mut Solo, peer: NodeId, by_ms: u64) {
     let wall_ms = solo.now.wall_ms;
     solo.feed(Input::Clock { from: peer, clock: Clocks { hybrid: Hlc::from_ms(wall_ms + by_ms), wall_ms } });
 }
 
-/// What this node answers a fresh write of node 2 that is stamped so far ahead; `None`: its disk gets it.
+/// Sends a fresh write from node 2 with a timestamp `ahead_ms` in the future. Returns the refusal, if any.
 fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome> {
     let version = version(2, 1, Hlc::from_ms(solo.now.wall_ms + ahead_ms), Some("v"));
     let mut message = write_of(&key("k"), version, true);
@@ -46,7 +46,7 @@ fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome
 }
 
 #[test]
-fn writes_go_on_above_the_clocks_after_all_of_them_were_set_back() {
+fn timestamps_keep_rising_after_all_clocks_were_set_back() {
     let mut solo = solo();
     solo.now.wall_ms += 2 * HOUR_MS;
     let clock = Clocks { hybrid: stamp(2 * HOUR_MS), wall_ms: solo.now.wall_ms };
@@ -58,7 +58,7 @@ fn writes_go_on_above_the_clocks_after_all_of_them_were_set_back() {
 
     solo.now.wall_ms -= 2 * HOUR_MS;
     let off = solo.refusal(put("k"));
-    assert_eq!(off, Err(OpError::ClockOff { offset_ms: -2 * HOUR_MS as i64 }), "it has not heard the others since");
+    assert_eq!(off, Err(OpError::ClockOff { offset_ms: -2 * HOUR_MS as i64 }), "it has the peers' old clocks");
     ahead(&mut solo, N2, 2 * HOUR_MS);
     ahead(&mut solo, N3, 2 * HOUR_MS);
     assert_eq!(solo.node.clock_off(solo.now), None);
@@ -76,18 +76,18 @@ fn a_node_that_starts_after_clocks_were_set_back_follows_the_others() {
 }
 
 #[test]
-fn one_wrong_clock_takes_no_other_node_into_the_future() {
+fn one_wrong_clock_does_not_move_other_nodes_into_the_future() {
     let mut solo = solo();
     let clock = stamp(2 * HOUR_MS).into();
     assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), Some(WriteOutcome::Refused(Refused::StampFromFuture)));
     assert!(own_write(&solo.ask(put("k"))).1.written < stamp(1_000));
-    // Its clock is right again, and nothing was stamped meanwhile.
+    // The peer's clock is correct again, and this node's hybrid clock has not followed it.
     ahead(&mut solo, N2, 0);
     assert!(own_write(&solo.ask(put("k"))).1.written < stamp(1_000));
 }
 
 #[test]
-fn a_key_that_was_written_years_ahead_is_written_above_that_and_no_other_key_is() {
+fn a_timestamp_years_ahead_affects_only_its_own_key() {
     let mut solo = solo();
     let latest = stamp(10 * 365 * AHEAD_MAX_MS);
     let out = solo.ask(put("k"));
@@ -95,11 +95,11 @@ fn a_key_that_was_written_years_ahead_is_written_above_that_and_no_other_key_is(
     assert!(own_write(&again).1.written > latest);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
     assert!(own_write(&solo.ask(put("other"))).1.written < stamp(1_000));
-    assert_eq!(refusal(&mut solo, 10 * 365 * AHEAD_MAX_MS, stamp(0).into()), None, "as an owner it takes such a write");
+    assert_eq!(refusal(&mut solo, 10 * 365 * AHEAD_MAX_MS, stamp(0).into()), None, "an owner accepts such a write");
 }
 
 #[test]
-fn an_attempt_in_another_epoch_or_of_a_retry_has_a_later_timestamp_than_the_one_before() {
+fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let request = Request { request_id: Some(7), ..put("k") };
@@ -120,7 +120,7 @@ fn an_attempt_in_another_epoch_or_of_a_retry_has_a_later_timestamp_than_the_one_
 }
 
 #[test]
-fn a_timestamp_that_leaves_no_room_above_it_is_one_owners_trouble() {
+fn the_maximum_timestamp_on_one_owner_counts_as_its_refusal() {
     let mut solo = solo();
     let out = solo.ask(put("k"));
     solo.held_here(&out);
@@ -145,7 +145,7 @@ fn nodes_that_write_above_the_same_timestamp_get_different_ones() {
 }
 
 #[test]
-fn a_lifetime_counts_from_the_wall_clock() {
+fn a_ttl_counts_from_the_wall_clock() {
     let mut solo = solo();
     ahead(&mut solo, N2, 2 * HOUR_MS);
     let out = solo.ask(Request { ttl_ms: Some(60_000), ..put("k") });
@@ -156,7 +156,7 @@ fn a_lifetime_counts_from_the_wall_clock() {
 }
 
 #[test]
-fn a_write_that_is_stamped_again_after_the_clock_was_set_wrong_stays_near() {
+fn a_retimestamped_write_ignores_a_wall_clock_that_has_jumped() {
     let mut solo = solo();
     let out = solo.ask(put("k"));
     solo.now.wall_ms += 2 * HOUR_MS;

@@ -1,4 +1,4 @@
-//! Claims about the side that serves clients.
+//! Tests of the node as a coordinator.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag, write_of};
 use crate::cluster::Standing;
@@ -28,7 +28,7 @@ fn get() -> Request {
     Request::new(Operation::Get { key: key("k") })
 }
 
-/// Node 1 of three, all of them owners, majorities needed.
+/// Node 1 of three, with N = 3 and R = W = 2.
 fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
@@ -48,7 +48,7 @@ fn values(reply: Option<Reply>) -> Vec<Option<Bytes>> {
 }
 
 #[test]
-fn a_write_that_reaches_too_few_owners_says_at_its_deadline_how_many_hold_it() {
+fn a_write_that_times_out_reports_its_number_of_acks() {
     let mut solo = solo();
     let out = solo.ask(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
     assert_eq!(solo.held_here(&out), []);
@@ -57,23 +57,23 @@ fn a_write_that_reaches_too_few_owners_says_at_its_deadline_how_many_hold_it() {
     let timeout = OpError::Timeout { write: true, acks: 2, needed: 3, owners: 3, hints: 0 };
     assert_eq!(reply(&solo.after(1)), Some(Err(timeout)));
     assert!(solo.is_idle());
-    assert_eq!(solo.written(N3, tag(&out), WriteOutcome::Held), [], "too late, and nobody minds");
+    assert_eq!(solo.written(N3, tag(&out), WriteOutcome::Held), [], "a late ack is ignored");
 }
 
 #[test]
-fn with_w_1_and_r_1_our_own_disk_is_enough() {
+fn with_w_1_and_r_1_the_local_store_is_enough() {
     let mut solo = solo();
     let out = solo.ask(Request { quorum: Some(1), ..put("v") });
     assert_eq!(acks(reply(&solo.held_here(&out))), 1);
     let out = solo.ask(Request { quorum: Some(1), ..get() });
-    assert_eq!(sends(&out), [], "nobody else is asked");
+    assert_eq!(sends(&out), [], "no peer is asked");
     let record = Record::of(version(1, 1, stamp(0), Some("v")));
     let out = solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(record))));
     assert_eq!(values(reply(&out)), [Some(Bytes::from_static(b"v"))]);
 }
 
 #[test]
-fn a_missing_key_is_an_answer() {
+fn a_get_of_a_missing_key_returns_no_versions() {
     let mut solo = solo();
     let out = solo.ask(get());
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
@@ -82,7 +82,7 @@ fn a_missing_key_is_an_answer() {
 }
 
 #[test]
-fn a_request_is_handed_on_once() {
+fn a_request_is_forwarded_at_most_once() {
     let state = formed(4, (3, 2, 2));
     let stranger = stranger(&state, &key("k"));
     let mut solo = Solo::member(stranger.0, &state);
@@ -91,7 +91,7 @@ fn a_request_is_handed_on_once() {
     assert!(owners(&state, &key("k")).contains(owner));
     assert_eq!(*remaining_ms, Limits::default().deadline_default_ms);
 
-    // The owner does the work and answers whoever handed it on.
+    // The owner coordinates the write, and replies to the forwarding node.
     let mut owner = Solo::member(owner.0, &state);
     let handed =
         Message::Forward { tag: *tag, request: request.clone(), remaining_ms: 50, incarnation: Incarnation(0) };
@@ -105,8 +105,7 @@ fn a_request_is_handed_on_once() {
     let out = solo.hear(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: said.clone() });
     assert_eq!(reply(&out), Some(said.clone()));
 
-    // A second stranger does not hand it on again: it asks the owners itself, in whatever step of a change the first
-    // one is.
+    // A non-owner that receives a forwarded request coordinates it itself, as the sender may have a different ring.
     let mut lost = Solo::member(stranger.0, &state);
     let out = lost.hear(owner.node.me, handed);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
@@ -116,7 +115,7 @@ fn a_request_is_handed_on_once() {
 }
 
 #[test]
-fn a_lost_link_sends_a_read_to_another_owner_and_leaves_a_write_unknown() {
+fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     let state = formed(4, (3, 2, 2));
     let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
     let first = sends(&solo.ask(get()))[0].0;
@@ -129,7 +128,7 @@ fn a_lost_link_sends_a_read_to_another_owner_and_leaves_a_write_unknown() {
         reply(&solo.link(*third, false)),
         Some(Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0 }))
     );
-    assert_eq!(solo.refusal(put("v")), Err(OpError::NoOwner), "nobody is left to ask");
+    assert_eq!(solo.refusal(put("v")), Err(OpError::NoOwner), "no owner is linked");
 
     solo.link(first, true);
     let [(to, Message::Forward { .. })] = &sends(&solo.ask(put("v")))[..] else { panic!() };
@@ -139,7 +138,7 @@ fn a_lost_link_sends_a_read_to_another_owner_and_leaves_a_write_unknown() {
 }
 
 #[test]
-fn a_later_stamp_makes_a_new_version_above_it() {
+fn a_write_is_retimestamped_above_an_owners_later_timestamp() {
     let mut solo = solo();
     let out = solo.ask(put("v"));
     let (_, before) = own_write(&out);
@@ -148,7 +147,7 @@ fn a_later_stamp_makes_a_new_version_above_it() {
     let (_, after) = own_write(&again);
     assert!(after.written > latest && after.dot != before.dot && after.value == before.value);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
-    // Answers to the first attempt count for nothing.
+    // Answers to the first attempt are ignored.
     assert_eq!(solo.held_here(&out), []);
     assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Held), []);
     solo.held_here(&again);
@@ -163,9 +162,9 @@ fn a_write_of_an_old_epoch_is_written_again_in_the_new_one() {
     let mut solo = Solo::member(1, &state);
     let out = solo.ask(put("v"));
     let stale = WriteOutcome::StaleEpoch { current: Epoch(3) };
-    assert_eq!(solo.written(N2, tag(&out), stale), [], "this node is not there yet");
+    assert_eq!(solo.written(N2, tag(&out), stale), [], "this node is not in epoch 3 yet");
     state.epoch = Epoch(2);
-    assert_eq!(solo.learn(&state), [], "nor there");
+    assert_eq!(solo.learn(&state), [], "still not in epoch 3");
     state.epoch = Epoch(3);
     let again = solo.learn(&state);
     let (_, version) = own_write(&again);
@@ -183,14 +182,14 @@ fn a_write_that_cannot_be_sent_again_never_claims_that_nothing_was_written() {
     solo.held_here(&out);
     solo.written(N2, tag(&out), WriteOutcome::StaleEpoch { current: Epoch(3) });
     state.epoch = Epoch(3);
-    // Not dropped: this node does not know it.
+    // The keyspace is unknown to this node, but was not dropped.
     (state.keyspaces, state.keyspace_next) = (BTreeMap::new(), 0);
     let unknown = reply(&solo.learn(&state));
     assert!(matches!(unknown, Some(Err(OpError::Timeout { write: true, acks: 1, .. }))), "{unknown:?}");
 }
 
 #[test]
-fn whoever_writes_while_the_keyspace_is_dropped_hears_that_it_is_unknown() {
+fn requests_fail_with_unknown_keyspace_if_it_is_dropped_meanwhile() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let (write, read) = (solo.ask(put("v")), solo.ask(get()));
@@ -208,7 +207,7 @@ fn whoever_writes_while_the_keyspace_is_dropped_hears_that_it_is_unknown() {
 }
 
 #[test]
-fn what_a_broken_link_lost_is_asked_again() {
+fn requests_lost_with_a_link_are_sent_again() {
     let mut solo = solo();
     let write = solo.ask(put("v"));
     let read = solo.ask(get());
@@ -216,7 +215,7 @@ fn what_a_broken_link_lost_is_asked_again() {
     let other = sends(&solo.link(peer, false));
     assert!(
         matches!(other[..], [(to, Message::Read { .. })] if to != peer),
-        "somebody else is asked meanwhile: {other:?}"
+        "another owner is asked meanwhile: {other:?}"
     );
     let again = sends(&solo.link(peer, true));
     assert_eq!(again, [&write, &read].map(|out| sends(out).into_iter().find(|(to, _)| *to == peer).unwrap()));
@@ -226,18 +225,18 @@ fn what_a_broken_link_lost_is_asked_again() {
 fn a_node_whose_clock_is_off_coordinates_no_writes() {
     let mut solo = solo();
     solo.feed(Input::Clock { from: N2, clock: stamp(900).into() });
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "one peer may be the one that is wrong");
+    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "a single peer's clock may itself be wrong");
     solo.feed(Input::Clock { from: N3, clock: stamp(800).into() });
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: -900 }));
-    assert_eq!(sends(&solo.ask(get())).len(), 1, "reads need no stamp");
+    assert_eq!(sends(&solo.ask(get())).len(), 1, "reads need no timestamp");
     for peer in [N2, N3] {
         solo.feed(Input::Clock { from: peer, clock: stamp(0).into() });
     }
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "the clock was mended");
+    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "the clocks agree again");
 }
 
 #[test]
-fn whoever_has_left_has_no_say_about_the_clock() {
+fn a_removed_member_does_not_count_in_the_clock_check() {
     let mut state = formed(4, (3, 2, 2));
     let mut solo = Solo::new(1, Limits::default());
     solo.learn(&state);
@@ -249,18 +248,18 @@ fn whoever_has_left_has_no_say_about_the_clock() {
     state.members.remove(&N3);
     solo.learn(&state);
     solo.feed(Input::Clock { from: N3, clock: stamp(900).into() });
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "one of two is off, and that may be the one that is wrong");
+    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "one of two peers is not a majority");
 }
 
 #[test]
-fn a_leap_of_the_own_clock_shows_before_the_next_frame() {
+fn a_jump_of_the_local_clock_is_detected_before_the_next_frame() {
     let mut solo = solo();
     solo.now.mono_us += 2_000_000;
     solo.now.wall_ms += 2_000;
     assert_eq!(sends(&solo.ask(put("v"))).len(), 2);
     solo.now.wall_ms += 10_000;
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: 10_000 }));
-    // Nor does a node that was cut off forget what it heard.
+    // A partitioned node still uses the last clocks that it received.
     for peer in [N2, N3] {
         solo.link(peer, false);
     }
@@ -270,18 +269,18 @@ fn a_leap_of_the_own_clock_shows_before_the_next_frame() {
 }
 
 #[test]
-fn a_node_that_has_heard_no_clock_coordinates_no_writes() {
+fn a_node_that_knows_no_peers_clock_coordinates_no_writes() {
     let state = formed(3, (3, 2, 2));
     let mut solo = Solo::new(1, Limits::default());
     solo.learn(&state);
     for peer in [N2, N3] {
         solo.link(peer, true);
     }
-    assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted), "its stamp would be on its own disk already");
+    assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted), "it could store a wrong timestamp");
     assert_eq!(sends(&solo.ask(get())).len(), 1);
     solo.feed(Input::Clock { from: N3, clock: stamp(0).into() });
     assert_eq!(sends(&solo.ask(put("v"))).len(), 2);
-    // Where there is nobody else there is nothing to wait for.
+    // A node without peers has no clock to wait for.
     let mut alone = state.clone();
     alone.members.retain(|node, _| node.0 == 1);
     let mut solo = Solo::new(1, Limits::default());
@@ -290,7 +289,7 @@ fn a_node_that_has_heard_no_clock_coordinates_no_writes() {
 }
 
 #[test]
-fn a_done_write_is_not_applied_twice() {
+fn a_retry_of_a_completed_write_is_not_applied_again() {
     let mut solo = solo();
     let put = |value| Request { request_id: Some(5), ..put(value) };
     let out = solo.ask(put("v"));
@@ -303,7 +302,7 @@ fn a_done_write_is_not_applied_twice() {
 }
 
 #[test]
-fn the_items_of_a_batch_take_no_id_that_a_counting_client_uses_next() {
+fn the_ids_of_batch_items_do_not_collide_with_sequential_request_ids() {
     let mut solo = solo();
     let items = vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 3];
     solo.ask(Request { request_id: Some(5), ..Request::new(Operation::Batch { items }) });
@@ -314,19 +313,19 @@ fn the_items_of_a_batch_take_no_id_that_a_counting_client_uses_next() {
 }
 
 #[test]
-fn a_write_of_unknown_outcome_is_sent_again_under_its_old_name() {
+fn a_retry_after_an_unknown_outcome_sends_the_same_version() {
     let mut solo = solo();
     let put = || Request { request_id: Some(5), deadline_ms: Some(100), ttl_ms: Some(60_000), ..put("v") };
     let (_, first) = own_write(&solo.ask(put()));
     assert!(matches!(reply(&solo.after(100)), Some(Err(OpError::Timeout { acks: 0, .. }))));
     let out = solo.ask(put());
-    assert_eq!(own_write(&out).1, first, "the same version in every part, or two owners would never agree");
+    assert_eq!(own_write(&out).1, first, "the version must be identical, or owners would never converge");
     solo.held_here(&out);
     assert_eq!(acks(reply(&solo.written(N3, tag(&out), WriteOutcome::Held))), 2);
 }
 
 #[test]
-fn a_write_of_unknown_outcome_from_an_old_epoch_is_a_new_write() {
+fn a_retry_after_an_unknown_outcome_in_an_old_epoch_is_a_new_write() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let put = || Request { request_id: Some(5), deadline_ms: Some(100), ..put("v") };
@@ -371,7 +370,7 @@ fn a_failing_resolver_shows_all_siblings_until_it_works_again() {
 }
 
 #[test]
-fn a_read_survives_a_disk_that_fails_here() {
+fn a_read_survives_a_failure_of_the_local_store() {
     let mut solo = solo();
     let out = solo.ask(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
@@ -393,7 +392,7 @@ fn a_read_survives_a_disk_that_fails_here() {
 }
 
 #[test]
-fn a_batch_is_answered_in_order_whatever_each_item_met() {
+fn a_batch_replies_in_item_order_whatever_the_outcomes() {
     let mut solo = solo();
     let item = |name, value: Option<&'static str>| Item {
         key: key(name),
@@ -422,7 +421,7 @@ fn a_batch_is_answered_in_order_whatever_each_item_met() {
 }
 
 #[test]
-fn whatever_is_too_large_is_refused_before_anything_is_done() {
+fn an_oversized_request_is_refused_before_it_starts() {
     let limits =
         Limits { key_bytes_max: 8, value_bytes_max: 16, batch_items_max: 3, batch_bytes_max: 40, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
@@ -447,11 +446,11 @@ fn whatever_is_too_large_is_refused_before_anything_is_done() {
             other => panic!("{operation:?}: {other:?}"),
         }
     }
-    assert_eq!(sends(&solo.ask(Request::new(batch(2, 16)))).len(), 4, "at the limit is within it");
+    assert_eq!(sends(&solo.ask(Request::new(batch(2, 16)))).len(), 4, "the limit is inclusive");
 }
 
 #[test]
-fn what_contradicts_itself_is_refused() {
+fn an_invalid_request_is_refused() {
     let mut solo = solo();
     let nowhere = Key { keyspace: KeyspaceId(9), ..key("k") };
     assert_eq!(
@@ -471,7 +470,7 @@ fn what_contradicts_itself_is_refused() {
 }
 
 #[test]
-fn beyond_its_bounds_a_node_is_busy_until_something_ends() {
+fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
     let limits = Limits { operations_max: 2, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let first = solo.ask(put("v"));
@@ -486,11 +485,11 @@ fn beyond_its_bounds_a_node_is_busy_until_something_ends() {
 }
 
 #[test]
-fn values_under_way_are_bounded_in_bytes() {
+fn values_of_writes_in_flight_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let first = solo.ask(put("123456789012"));
-    assert_eq!(sends(&first).len(), 2, "one alone may be larger, or it could never be written");
+    assert_eq!(sends(&first).len(), 2, "a single write may exceed the limit");
     assert_eq!(solo.refusal(put("v")), Err(OpError::Busy { operations: 1 }));
     solo.held_here(&first);
     solo.written(N2, tag(&first), WriteOutcome::Held);
@@ -498,21 +497,21 @@ fn values_under_way_are_bounded_in_bytes() {
 }
 
 #[test]
-fn values_that_reads_hold_while_they_wait_are_bounded_as_well() {
+fn values_of_reads_in_flight_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some("123456789012"))));
     let [first, second] = [solo.ask(get()), solo.ask(get())].map(|out| own_read(&out));
-    assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "one alone may be larger");
+    assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "a single read may exceed it");
     let out = solo.feed(done(second, Outcome::Found(large())));
     assert_eq!(reply(&out), Some(Err(OpError::Busy { operations: 2 })));
     solo.after(10_000);
     assert!(solo.is_idle());
 }
 
-/// What has expired would win over what comes after it.
+/// With another resolver, an expired value could win over a later write.
 #[test]
-fn only_the_last_write_may_have_a_lifetime() {
+fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
     let mut state = formed(3, (3, 2, 2));
     state.keyspaces.get_mut(&FIRST).unwrap().ttl_ms = 5;
     let mut solo = Solo::member(1, &state);
@@ -523,7 +522,7 @@ fn only_the_last_write_may_have_a_lifetime() {
 }
 
 #[test]
-fn before_the_ring_there_is_nobody_to_ask() {
+fn requests_fail_until_the_cluster_has_a_ring() {
     let mut state = formed(3, (3, 2, 2));
     state.members.pop_last();
     state.ring = None;
@@ -534,13 +533,13 @@ fn before_the_ring_there_is_nobody_to_ask() {
 }
 
 #[test]
-fn before_its_incarnation_a_node_reads_and_does_not_write() {
+fn a_node_without_an_incarnation_reads_but_does_not_write() {
     let mut state = formed(3, (3, 2, 2));
     state.members.get_mut(&NodeId(1)).unwrap().opening = 99;
     let mut solo = Solo::member(1, &state);
     assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted));
     assert_eq!(sends(&solo.ask(get())).len(), 1);
-    assert!(!solo.node.is_fenced(), "the log still speaks of the process before this one");
+    assert!(!solo.node.is_fenced(), "the epoch log still has the previous boot id");
     state.members.get_mut(&NodeId(1)).unwrap().opening = 1;
     solo.learn(&state);
     assert_eq!(solo.node.incarnation(), Incarnation(1));
@@ -548,7 +547,7 @@ fn before_its_incarnation_a_node_reads_and_does_not_write() {
 }
 
 #[test]
-fn a_later_opening_fences_this_one() {
+fn a_later_boot_fences_this_process() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     assert!(!solo.node.is_fenced());
@@ -556,17 +555,17 @@ fn a_later_opening_fences_this_one() {
     (member.opening, member.incarnation) = (99, Incarnation(9));
     solo.learn(&state);
     assert!(solo.node.is_fenced());
-    assert_eq!(solo.node.incarnation(), Incarnation(1), "it does not take the other's name");
+    assert_eq!(solo.node.incarnation(), Incarnation(1), "it keeps its own incarnation");
     state.members.remove(&NodeId(1));
     solo.learn(&state);
-    assert!(solo.node.is_fenced(), "removed from the roster");
+    assert!(solo.node.is_fenced(), "a removed member is fenced");
 }
 
 #[test]
-fn an_answer_to_the_process_before_this_one_counts_for_nothing() {
+fn an_answer_to_the_previous_process_is_ignored() {
     let mut before = solo();
     let asked = before.ask(put("v"));
-    // The same node starts again: its owners may still answer what the dead process asked.
+    // The node restarts. Owners may still answer the requests of the previous process.
     let mut state = formed(3, (3, 2, 2));
     state.members.get_mut(&NodeId(1)).unwrap().opening = 0x5EED_0000_0000_0000_0000_0004;
     let mut after = Solo::member(1, &formed(3, (3, 2, 2)));
@@ -587,12 +586,12 @@ fn an_answer_to_the_process_before_this_one_counts_for_nothing() {
     for peer in [N2, N3] {
         out.extend(after.written(peer, tag(&asked), WriteOutcome::Held));
     }
-    assert_eq!(reply(&out), None, "nobody has stored this write yet");
+    assert_eq!(reply(&out), None, "no owner has stored this write yet");
 }
 
-/// It may live and lag: a read that counted its answer would miss what was written by a table without it.
+/// The member may still run and be stale. A read that counted its answer could miss writes to the new owners.
 #[test]
-fn a_member_that_was_declared_dead_is_not_heard() {
+fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     let mut state = formed(3, (3, 2, 2));
     state.members.get_mut(&N2).unwrap().standing = Standing::Dead;
     let mut solo = Solo::member(1, &state);

@@ -1,4 +1,4 @@
-//! Operations and questions of clients to data types, at one node.
+//! Tests of operations and views on data types.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::model::context::Context;
@@ -39,7 +39,7 @@ fn theirs() -> Record {
     Record::of(version(2, 7, Hlc(9), Some("2/2/7 x")))
 }
 
-/// Answers the read that comes first: our own disk holds nothing, another owner something.
+/// Answers the initial quorum read. The local store has no record, and another owner has one.
 fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
@@ -62,7 +62,7 @@ fn writes(effects: &[Effect]) -> Vec<(NodeId, Bytes, Context)> {
 }
 
 #[test]
-fn an_operation_starts_from_what_a_quorum_holds_and_its_result_goes_to_the_other_owners() {
+fn an_operation_starts_from_a_quorum_read_and_its_result_is_replicated() {
     let mut solo = solo();
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
@@ -73,7 +73,7 @@ fn an_operation_starts_from_what_a_quorum_holds_and_its_result_goes_to_the_other
         (job.past.clone(), job.apply.as_ref().unwrap().seen.clone()),
         (theirs().context(), theirs().into_versions())
     );
-    assert!(writes(&out).is_empty(), "nobody hears of it before our own disk has done it");
+    assert!(writes(&out).is_empty(), "no replication before the local store has applied it");
     let out = solo.feed(done(job.job, Outcome::Written(applied(40))));
     let mut told = writes(&out);
     told.sort_by_key(|(to, ..)| *to);
@@ -83,11 +83,11 @@ fn an_operation_starts_from_what_a_quorum_holds_and_its_result_goes_to_the_other
     assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "{out:?}");
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
-    assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "sent again, it is answered: {out:?}");
+    assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "a retry gets the same reply: {out:?}");
 }
 
 #[test]
-fn what_the_type_refuses_is_told_and_may_be_tried_again() {
+fn an_error_of_the_data_type_is_returned_and_a_retry_runs_again() {
     let mut solo = solo();
     for error in [TypeError::Refused("no".into()), TypeError::Failed("trap".into())] {
         let out = solo.ask(apply("a"));
@@ -99,11 +99,11 @@ fn what_the_type_refuses_is_told_and_may_be_tried_again() {
     let out = solo.ask(apply("a"));
     let out = read(&mut solo, &out);
     let done = |e: &Effect| matches!(e, Effect::Disk(Job::Write(job)) if matches!(job.apply.as_ref().unwrap().deed, Deed::Operate(_)));
-    assert!(out.iter().any(done), "nothing was done before: {out:?}");
+    assert!(out.iter().any(done), "no earlier attempt was applied: {out:?}");
 }
 
 #[test]
-fn an_operation_whose_outcome_is_unknown_is_not_done_again() {
+fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     let mut solo = solo();
     let out = solo.ask(Request { deadline_ms: Some(100), ..apply("a") });
     let out = read(&mut solo, &out);
@@ -119,7 +119,7 @@ fn an_operation_whose_outcome_is_unknown_is_not_done_again() {
         };
         let Some(Deed::Again(dot)) = out.iter().find_map(deed) else { panic!("{out:?}") };
         assert_eq!(dot.counter, 40);
-        // Somebody else must not be asked: it was done.
+        // The error must not send the client to another node, because the operation was already applied.
         let job = own_write(&out).0;
         let out = solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))));
         assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
@@ -129,7 +129,7 @@ fn an_operation_whose_outcome_is_unknown_is_not_done_again() {
     let outcome = WriteOutcome::NotApplied(TypeError::Failed("trap".into()));
     let out = solo.feed(done(own_write(&out).0, Outcome::Written(outcome)));
     assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
-    // Nor does anybody hear that nothing was done where it is this node that can't.
+    // If this node cannot coordinate the retry, the error must still report an unknown outcome.
     let out = solo.ask(apply("a"));
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     let clock = Hlc::from_ms(solo.now.wall_ms + 900).into();
@@ -143,11 +143,11 @@ fn an_operation_whose_outcome_is_unknown_is_not_done_again() {
     solo.node.limits.operations_max = 1;
     assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { write: true, .. })));
     let new = Request { request_id: Some(8), ..apply("a") };
-    assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "that one was never here");
+    assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "a new request id has no earlier attempt");
 }
 
 #[test]
-fn a_stranger_hands_a_retry_to_the_owner_that_had_it_and_to_nobody_else() {
+fn a_non_owner_forwards_a_retry_only_to_the_owner_of_the_first_attempt() {
     let state = formed(5, (3, 2, 2));
     let mut solo = Solo::member(stranger(&state, &tally()).0, &state);
     let out = solo.ask(Request { deadline_ms: Some(100), ..apply("a") });
@@ -160,13 +160,13 @@ fn a_stranger_hands_a_retry_to_the_owner_that_had_it_and_to_nobody_else() {
     assert_eq!(sends(&out)[0].0, owner);
     let refused = "it does not own the partition".into();
     let out = solo.hear(owner, Message::Forwarded { tag: tag(&out), reply: Err(OpError::NotNamed { refused }) });
-    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "it may have been done before: {out:?}");
+    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "it may have been applied: {out:?}");
     solo.link(owner, false);
-    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { .. })), "nobody else is asked");
+    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { .. })), "no other owner is tried");
 }
 
 #[test]
-fn another_opening_does_not_serve_what_was_handed_to_the_one_before() {
+fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
     let mut solo = solo();
     let handed = |incarnation| Message::Forward {
         tag: crate::protocol::message::Tag(5),
@@ -181,7 +181,7 @@ fn another_opening_does_not_serve_what_was_handed_to_the_one_before() {
 }
 
 #[test]
-fn a_question_is_answered_by_the_type_from_all_that_a_quorum_holds() {
+fn the_data_type_answers_a_view_from_all_states_of_a_quorum() {
     let mut solo = solo();
     let out = solo.ask(view());
     let out = read(&mut solo, &out);
@@ -204,23 +204,23 @@ fn a_question_is_answered_by_the_type_from_all_that_a_quorum_holds() {
     let out = solo.after(200);
     assert!(
         matches!(reply(&out), Some(Err(OpError::Type { error: TypeError::Failed(_) }))),
-        "it thinks too long: {out:?}"
+        "the plugin times out: {out:?}"
     );
 }
 
 #[test]
-fn a_data_type_in_quarantine_is_asked_nothing_and_what_is_stored_stays() {
+fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let quarantined = Err(OpError::Type { error: TypeError::Quarantined("tally".into()) });
-    // While the key was read it failed once too often.
+    // The plugin is quarantined during the quorum read.
     let under_way = [solo.ask(apply("a")), solo.ask(view())];
     state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = true;
     solo.learn(&state);
     for out in under_way {
         let out = read(&mut solo, &out);
         assert_eq!(reply(&out), Some(quarantined.clone()));
-        // What was read mends this disk all the same.
+        // Read repair may still write to the local store.
         let asks = |effect: &Effect| {
             matches!(effect, Effect::Disk(Job::Ask(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
         };
@@ -235,7 +235,7 @@ fn a_data_type_in_quarantine_is_asked_nothing_and_what_is_stored_stays() {
 }
 
 #[test]
-fn values_of_data_types_are_neither_put_nor_got_and_others_are_no_data_types() {
+fn plain_requests_and_data_type_requests_each_need_their_kind_of_keyspace() {
     let mut solo = solo();
     let typed = [
         Operation::Put { key: tally(), value: Bytes::new() },

@@ -1,4 +1,4 @@
-//! Claims about writes kept for owners that did not take them.
+//! Tests of hinted handoff.
 
 use super::solo::{Solo, reply, sends, stamp, tag};
 use crate::model::id::{Epoch, NodeId};
@@ -35,7 +35,7 @@ impl Keeper {
         Self { solo: Solo::bounded(1, &formed(3, (3, 2, 2)), limits), disk: Disk::default() }
     }
 
-    /// Does what the effects ask of the hints, and returns everything else.
+    /// Runs the hint jobs among the effects on the disk, and returns all other effects.
     fn work(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut others = Vec::new();
         for effect in effects {
@@ -50,7 +50,7 @@ impl Keeper {
         others
     }
 
-    /// A put that this node and the second hold.
+    /// Runs a put that nodes 1 and 2 acknowledge.
     fn put(&mut self, value: &str) -> (Tag, Vec<Effect>) {
         let out = self.solo.ask(put(value));
         self.solo.held_here(&out);
@@ -59,7 +59,7 @@ impl Keeper {
         (tag(&out), self.work(won))
     }
 
-    /// Puts while the third is away.
+    /// Runs puts while node 3 is down, so that each leaves a hint.
     fn owing(limits: Limits, values: &[&str]) -> Self {
         let mut keeper = Self::new(limits);
         keeper.solo.link(N3, false);
@@ -91,7 +91,7 @@ impl Keeper {
     }
 }
 
-/// Hints on their way to the third.
+/// The hints that the effects send to node 3.
 fn hinted(effects: &[Effect]) -> Vec<(Tag, Version)> {
     let hint = |(to, message)| match message {
         Message::Write { tag, version, fresh, durability, .. } => {
@@ -108,7 +108,7 @@ fn values(hints: &[(Tag, Version)]) -> Vec<&[u8]> {
 }
 
 #[test]
-fn a_usual_put_leaves_no_hint_and_nothing_behind() {
+fn a_put_that_all_owners_acknowledge_leaves_no_hint() {
     let mut keeper = Keeper::new(Limits::default());
     let out = keeper.solo.ask(put("v"));
     let mut after = keeper.solo.held_here(&out);
@@ -119,14 +119,14 @@ fn a_usual_put_leaves_no_hint_and_nothing_behind() {
 }
 
 #[test]
-fn an_owner_that_is_away_gets_its_writes_in_order_when_it_is_back() {
+fn an_owner_that_was_down_gets_its_hints_in_order() {
     let mut keeper = Keeper::owing(Limits::default(), &["1", "2", "3"]);
     assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.disk.stats().fsyncs), (3, 3, 0));
-    assert!(keeper.solo.is_still(), "nobody lingers for it");
+    assert!(keeper.solo.is_still(), "no write lingers for an owner that is down");
     let sent = keeper.link(true);
     assert_eq!(values(&sent), [b"1", b"2", b"3"]);
     for (tag, _) in &sent {
-        assert_eq!((keeper.owed(), keeper.disk.hints().len()), (3, 3), "kept until the owner said that it holds them");
+        assert_eq!((keeper.owed(), keeper.disk.hints().len()), (3, 3), "kept until all are acknowledged");
         assert_eq!(keeper.answer(*tag, HELD), []);
     }
     assert!(keeper.disk.hints().is_empty() && keeper.owed() == 0);
@@ -147,7 +147,7 @@ fn hints_whose_answers_may_be_lost_are_sent_again_at_once() {
 }
 
 #[test]
-fn a_late_owner_is_owed_a_hint_after_the_bound() {
+fn a_slow_owner_gets_a_hint_after_the_linger_time() {
     let mut keeper = Keeper::new(Limits::default());
     let (first, _) = keeper.put("late");
     let (second, _) = keeper.put("in time");
@@ -155,12 +155,12 @@ fn a_late_owner_is_owed_a_hint_after_the_bound() {
     keeper.solo.written(N3, second, HELD);
     keeper.after(1);
     assert_eq!((keeper.owed(), keeper.solo.is_still()), (1, true));
-    assert_eq!(keeper.solo.written(N3, first, HELD), [], "too late: it gets it twice, which does no harm");
+    assert_eq!(keeper.solo.written(N3, first, HELD), [], "a late ack does not cancel the hint");
     assert_eq!(values(&keeper.after(Limits::default().hint_retry_ms)), [b"late"]);
 }
 
 #[test]
-fn writes_that_linger_are_bounded_and_hinted_at_once_beyond() {
+fn beyond_the_linger_limit_a_write_is_hinted_at_once() {
     let mut keeper = Keeper::new(Limits { lingering_max: 1, ..Limits::default() });
     keeper.put("lingers");
     assert_eq!(keeper.owed(), 0);
@@ -169,7 +169,7 @@ fn writes_that_linger_are_bounded_and_hinted_at_once_beyond() {
 }
 
 #[test]
-fn what_passes_is_hinted_and_what_does_not_is_not() {
+fn a_temporary_refusal_leaves_a_hint_and_a_permanent_one_does_not() {
     for (refused, owed) in [(Refused::Busy, 1), (Refused::DiskFull, 1), (Refused::Store, 1), (Refused::NotOwner, 0)] {
         let mut keeper = Keeper::new(Limits::default());
         let (tag, _) = keeper.put("v");
@@ -179,7 +179,7 @@ fn what_passes_is_hinted_and_what_does_not_is_not() {
 }
 
 #[test]
-fn after_the_reply_a_later_stamp_is_no_reason_to_stay_without_the_write() {
+fn a_write_that_an_owner_finds_stale_after_the_reply_is_resent_as_a_repair() {
     for refusal in [WriteOutcome::StaleStamp { latest: stamp(9) }, WriteOutcome::StaleEpoch { current: Epoch(9) }] {
         let mut keeper = Keeper::new(Limits::default());
         let (tag, _) = keeper.put("v");
@@ -191,7 +191,7 @@ fn after_the_reply_a_later_stamp_is_no_reason_to_stay_without_the_write() {
 }
 
 #[test]
-fn a_write_that_may_be_somewhere_is_hinted_and_one_that_is_nowhere_is_not() {
+fn a_timed_out_write_is_hinted_and_a_failed_one_without_acks_is_not() {
     let mut keeper = Keeper::new(Limits::default());
     let out = keeper.solo.ask(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
     keeper.solo.held_here(&out);
@@ -206,7 +206,7 @@ fn a_write_that_may_be_somewhere_is_hinted_and_one_that_is_nowhere_is_not() {
 }
 
 #[test]
-fn hints_are_bounded_in_bytes_and_what_is_dropped_needs_sync() {
+fn hints_are_bounded_in_bytes_and_dropped_ones_need_anti_entropy() {
     let all = Keeper::owing(Limits::default(), &["1"]).solo.node.hints().next().unwrap().1.bytes;
     for limits in [
         Limits { hint_bytes_per_owner_max: 2 * all, ..Limits::default() },
@@ -217,31 +217,31 @@ fn hints_are_bounded_in_bytes_and_what_is_dropped_needs_sync() {
         let needs_sync = keeper.solo.node.take_needs_sync();
         let place = (N3, key("k").place(PARTITION_BITS).partition, Epoch(1));
         assert_eq!((needs_sync.places.into_iter().collect::<Vec<_>>(), needs_sync.everything), (vec![place], false));
-        assert!(keeper.solo.node.take_needs_sync().places.is_empty(), "told once");
+        assert!(keeper.solo.node.take_needs_sync().places.is_empty(), "reported once");
     }
     let limits = Limits { hint_bytes_max: 0, needs_sync_max: 0, ..Limits::default() };
     assert!(Keeper::owing(limits, &["1"]).solo.node.take_needs_sync().everything);
 }
 
 #[test]
-fn a_window_is_all_that_is_on_its_way_and_a_busy_owner_gets_a_pause() {
+fn only_one_window_is_in_flight_and_a_busy_owner_gets_a_pause() {
     let limits = Limits { hint_window_max: 2, ..Limits::default() };
     let mut keeper = Keeper::owing(limits, &["1", "2", "3"]);
     let sent = keeper.link(true);
     assert_eq!(values(&sent), [b"1", b"2"]);
     assert_eq!(keeper.answer(sent[0].0, BUSY), []);
-    assert_eq!(keeper.answer(sent[1].0, HELD), [], "it is busy");
+    assert_eq!(keeper.answer(sent[1].0, HELD), [], "the owner is busy");
     let soon = Limits::default().hint_retry_ms / 8;
     assert_eq!(keeper.after(soon - 1), []);
     let sent = keeper.after(1);
-    assert_eq!(values(&sent), [b"1", b"3"], "soon, as it took one: from the start, without that one");
+    assert_eq!(values(&sent), [b"1", b"3"], "a short pause, then a new pass without the delivered hint");
     keeper.answer(sent[0].0, HELD);
     keeper.answer(sent[1].0, HELD);
     assert_eq!(keeper.owed(), 0);
 }
 
 #[test]
-fn what_an_owner_can_t_take_keeps_nothing_else_back() {
+fn a_refused_hint_does_not_block_the_others() {
     let limits = Limits { hint_window_max: 1, ..Limits::default() };
     let mut keeper = Keeper::owing(limits, &["1", "2"]);
     let damaged = || WriteOutcome::Refused(Refused::DamagedRecord);
@@ -255,24 +255,24 @@ fn what_an_owner_can_t_take_keeps_nothing_else_back() {
 }
 
 #[test]
-fn a_window_that_is_not_answered_goes_out_again() {
+fn an_unanswered_window_is_sent_again() {
     let mut keeper = Keeper::owing(Limits::default(), &["1"]);
     let lost = keeper.link(true);
-    // Large values take their time.
+    // The timeout is longer than the retry pause, because large values take time.
     assert_eq!(keeper.after(Limits::default().hint_retry_ms), []);
     assert_eq!(keeper.after(Limits::default().sync_answer_ms), [], "a pause follows");
     assert_eq!(values(&keeper.after(Limits::default().hint_retry_ms)), [b"1"]);
     assert_eq!(keeper.link(false), []);
     let sent = keeper.link(true);
-    assert_eq!(values(&sent), [b"1"], "a new link is a new beginning");
+    assert_eq!(values(&sent), [b"1"], "a new link starts a new pass");
     keeper.answer(lost[0].0, HELD);
-    assert_eq!(keeper.owed(), 1, "nobody asks under that tag any more");
+    assert_eq!(keeper.owed(), 1, "an answer with an old tag is ignored");
     keeper.answer(sent[0].0, HELD);
     assert_eq!(keeper.owed(), 0);
 }
 
 #[test]
-fn what_was_owed_before_a_restart_is_still_owed() {
+fn pending_hints_survive_a_restart() {
     let before = Keeper::owing(Limits::default(), &["1", "2"]);
     let mut keeper = Keeper { solo: Solo::new(1, Limits::default()), disk: before.disk };
     let out = keeper.solo.learn(&formed(3, (3, 2, 2)));
@@ -292,7 +292,7 @@ fn hints_of_a_removed_member_are_removed_and_no_more_are_kept() {
     let out = keeper.solo.learn(&state);
     keeper.work(out);
     assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.dropped(HintDropped::Removed)), (0, 0, 2));
-    // A write that began when it was an owner.
+    // A write that still counts node 3 as an owner.
     keeper.put("3");
     assert_eq!((keeper.owed(), keeper.disk.hints().len()), (0, 0));
 }
@@ -311,17 +311,17 @@ fn a_damaged_hint_is_dropped_and_the_others_arrive() {
 }
 
 #[test]
-fn a_hint_that_our_disk_refuses_is_dropped() {
+fn a_hint_that_the_local_store_refuses_is_dropped() {
     let mut keeper = Keeper::new(Limits::default());
     keeper.solo.link(N3, false);
-    keeper.disk.fail(Some(StoreError::Full("no room".into())));
+    keeper.disk.fail(Some(StoreError::Full("no space".into())));
     keeper.put("v");
     assert_eq!((keeper.owed(), keeper.dropped(HintDropped::Store)), (0, 1));
     assert_eq!(keeper.solo.node.take_needs_sync().places.len(), 1);
 }
 
 #[test]
-fn a_hint_that_can_never_be_paid_is_dropped() {
+fn a_hint_that_the_owner_refuses_permanently_is_dropped() {
     for refused in [Refused::NotOwner, Refused::Damaged] {
         let mut keeper = Keeper::owing(Limits::default(), &["1"]);
         let sent = keeper.link(true);
@@ -332,7 +332,7 @@ fn a_hint_that_can_never_be_paid_is_dropped() {
 }
 
 #[test]
-fn hints_are_counted_once_and_before_anything_else() {
+fn stored_hints_are_counted_once_at_startup() {
     let mut solo = Solo::new(1, Limits::default());
     let out = solo.learn(&formed(3, (3, 2, 2)));
     assert!(matches!(&out[..], [Effect::Disk(Job::Hint(job)), ..] if job.work == HintWork::Count), "{out:?}");
@@ -340,7 +340,7 @@ fn hints_are_counted_once_and_before_anything_else() {
 }
 
 #[test]
-fn an_owner_with_little_room_gets_about_as_many_at_once_as_it_takes_and_soon_the_next() {
+fn the_window_shrinks_to_what_a_busy_owner_accepts_and_pauses_are_short() {
     let values: Vec<String> = (0..60).map(|i| i.to_string()).collect();
     let values: Vec<&str> = values.iter().map(String::as_str).collect();
     let mut keeper = Keeper::owing(Limits::default(), &values);
@@ -356,5 +356,5 @@ fn an_owner_with_little_room_gets_about_as_many_at_once_as_it_takes_and_soon_the
         }
     }
     assert_eq!((sizes[0], sizes[1]), (60, 8), "{sizes:?}");
-    assert!(waited_ms < 3_000, "with the usual pause after each window it were 15 s: {waited_ms} ms, {sizes:?}");
+    assert!(waited_ms < 3_000, "full pauses would take 15 s: {waited_ms} ms, {sizes:?}");
 }

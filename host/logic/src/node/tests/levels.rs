@@ -1,4 +1,4 @@
-//! A node forwards a request only to a release that supports all of it.
+//! A node forwards a request only to an owner whose release supports all of the request.
 
 use super::solo::{Solo, reply, sends};
 use crate::model::id::NodeId;
@@ -9,7 +9,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, formed, key};
 
-/// Node 1 of a cluster at level 0, the only owner of a key that node 1 does not own, and a get of that key.
+/// Returns node 1 of a cluster at level 0, the only owner of some key (node 2), and a get of that key.
 fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
     let owners = |key: &crate::model::id::Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all();
@@ -18,7 +18,7 @@ fn non_owner() -> (Solo, NodeId, Request) {
 }
 
 #[test]
-fn a_session_token_is_forwarded_only_to_an_owner_that_has_reported_its_support() {
+fn a_session_token_is_forwarded_only_to_an_owner_that_reports_support() {
     let (mut solo, owner, plain) = non_owner();
     let with_token = Request { session: Some(Box::default()), ..plain.clone() };
     assert_eq!(sends(&solo.ask(plain)).len(), 1, "every release supports a plain get");
@@ -30,13 +30,13 @@ fn a_session_token_is_forwarded_only_to_an_owner_that_has_reported_its_support()
 }
 
 #[test]
-fn after_a_broken_link_the_level_of_an_owner_counts_again_with_its_next_frame() {
+fn after_a_broken_link_an_owners_level_is_trusted_only_after_its_next_frame() {
     let (mut solo, owner, plain) = non_owner();
     let with_token = Request { session: Some(Box::default()), ..plain };
     solo.feed(Input::Supports { peer: owner, level: 1 });
     solo.link(owner, false);
     solo.link(owner, true);
-    assert_eq!(reply(&solo.ask(with_token.clone())), Some(Err(OpError::NoOwner)), "it may have been rolled back");
+    assert_eq!(reply(&solo.ask(with_token.clone())), Some(Err(OpError::NoOwner)), "it may run an older release");
     solo.feed(Input::Clock { from: owner, clock: Hlc::from_ms(solo.now.wall_ms).into() });
     assert_eq!(sends(&solo.ask(with_token)).len(), 1);
 }

@@ -1,4 +1,4 @@
-//! Claims about pages of keys: three nodes with disks that lack some of the writes.
+//! Tests of ranges and scans, on three nodes that each lack some of the writes.
 
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
@@ -28,7 +28,7 @@ pub(super) fn all(keyspace: KeyspaceId) -> Listing {
     Listing { span, show: Show::Values, limit: 1_000, scans: false }
 }
 
-/// A write that only these nodes have.
+/// Writes a version directly to the disks of `nodes` only.
 pub(super) fn write(town: &Town, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
     let plain = job(key, version(nodes[0], at, Hlc(at), value));
     let mut policy = plain.policy;
@@ -52,7 +52,7 @@ fn ask(town: &mut Town, node: u64, listing: Listing) -> Reply {
     town.replies.pop().expect("a reply").1
 }
 
-/// Follows pages to the end: what they show, and how many there were.
+/// Reads all pages of a listing. Returns the keys, the sum of the counts, and the number of pages.
 fn walk(town: &mut Town, node: u64, mut listing: Listing) -> (Vec<Listed>, u64, usize) {
     let (mut all, mut counted, mut pages) = (Vec::new(), 0, 0);
     loop {
@@ -69,7 +69,8 @@ fn names(found: &[Listed]) -> Vec<String> {
     found.iter().map(|found| String::from_utf8_lossy(&found.key.sort_key).into_owned()).collect()
 }
 
-/// Notes that two of three owners have each; every third was deleted later, at another pair.
+/// Writes 60 notes, each to two of the three owners, and deletes every third on two owners. Returns the remaining
+/// notes.
 fn notes(town: &Town) -> Vec<String> {
     let pairs = [[1, 2], [2, 3], [3, 1]];
     let mut left = Vec::new();
@@ -86,7 +87,7 @@ fn notes(town: &Town) -> Vec<String> {
 }
 
 #[test]
-fn pages_show_every_key_once_and_in_order_whatever_single_owners_lack() {
+fn pages_return_every_key_once_and_in_order_despite_stale_owners() {
     for (limit, reverse, node) in [(1_000, false, 1), (7, false, 2), (7, true, 3), (1, true, 1)] {
         let mut town = Town::new(&Limits::default());
         let mut left = notes(&town);
@@ -102,7 +103,7 @@ fn pages_show_every_key_once_and_in_order_whatever_single_owners_lack() {
 }
 
 #[test]
-fn owners_that_a_page_finds_behind_get_what_they_lack() {
+fn reading_a_page_repairs_stale_owners() {
     let mut town = Town::new(&Limits::default());
     let left = notes(&town);
     ask(&mut town, 1, all(LWW)).expect("a page");
@@ -118,7 +119,7 @@ fn owners_that_a_page_finds_behind_get_what_they_lack() {
 fn an_owner_that_stops_early_shortens_the_page_and_nothing_is_lost() {
     let limits = Limits { page_records_max: 3, page_bytes_max: 400, ..Limits::default() };
     let mut town = Town::new(&limits);
-    // The first node has only the last of them, so others have more in between than one page holds.
+    // Node 1 has only the last key. The other nodes have more keys before it than fit into one page.
     for i in 0..20u64 {
         let owners: &[u64] = if i == 19 { &[1, 2, 3] } else { &[2, 3] };
         write(&town, owners, &note(LWW, &format!("{i:02}")), (i + 1, Some("text")));
@@ -127,9 +128,9 @@ fn an_owner_that_stops_early_shortens_the_page_and_nothing_is_lost() {
     assert_eq!(names(&found), (0..20).map(|i| format!("{i:02}")).collect::<Vec<_>>());
 }
 
-/// The test's disks read backwards in parts, as engines do that can only read forwards.
+/// The test disks read backwards in chunks, like engines that can only iterate forwards.
 #[test]
-fn the_newest_of_many_come_first_from_any_engine() {
+fn a_reverse_range_is_in_order_across_chunks() {
     let mut town = Town::new(&Limits::default());
     let count = BACK_ROWS as u64 + 100;
     (0..count).for_each(|i| write(&town, &[1, 2], &note(LWW, &format!("{i:05}")), (i + 1, Some("text"))));
@@ -176,7 +177,7 @@ fn a_scan_shows_each_partition_key_once_and_skips_other_keyspaces() {
 }
 
 #[test]
-fn siblings_are_shown_as_a_get_or_a_view_shows_them() {
+fn a_page_shows_siblings_like_a_get_or_a_view() {
     let mut town = Town::new(&Limits::default());
     for keyspace in [CARTS, TALLIES, UNIONS, WORDS] {
         write(&town, &[1], &note(keyspace, "a"), (1, Some("milk")));
@@ -200,7 +201,7 @@ fn siblings_are_shown_as_a_get_or_a_view_shows_them() {
 }
 
 #[test]
-fn nodes_of_the_last_release_are_named_where_they_are_needed() {
+fn a_range_that_needs_owners_of_an_old_release_fails_and_names_them() {
     let mut town = Town::new(&Limits::default());
     let left = notes(&town);
     town.feed(NodeId(1), Input::Supports { peer: NodeId(3), level: 0 });
@@ -215,7 +216,7 @@ fn nodes_of_the_last_release_are_named_where_they_are_needed() {
 }
 
 #[test]
-fn an_item_with_a_time_of_expiry_is_refused_where_values_have_no_lifetime() {
+fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
     let mut town = Town::new(&Limits::default());
     let item = Item { key: note(WORDS, "a"), value: Some("a".into()), context: None, expires_ms: Some(u64::MAX) };
     let request = Request::new(Operation::Batch { items: vec![item] });

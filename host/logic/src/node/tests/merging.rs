@@ -1,4 +1,4 @@
-//! Reads that a resolver merges, at one node.
+//! Tests of reads whose siblings a resolver merges.
 
 use super::solo::{Solo, own_read, reply, sends};
 use crate::model::context::Context;
@@ -29,7 +29,7 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// One of each owner's writes, and a delete.
+/// A write through node 1. `eggs` and `deleted` are concurrent writes through nodes 2 and 3.
 fn milk() -> Version {
     version(1, 3, Hlc(7), Some("milk"))
 }
@@ -48,7 +48,7 @@ fn record(versions: impl IntoIterator<Item = Version>) -> Record {
     record
 }
 
-/// Reads: our own disk holds one record, another owner the other one.
+/// Runs a read that finds `ours` in the local store and `theirs` on another owner.
 fn read(solo: &mut Solo, request: Request, ours: &Record, theirs: &Record) -> Vec<Effect> {
     let out = solo.ask(request);
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(ours.clone()))));
@@ -72,15 +72,15 @@ fn found(effects: &[Effect]) -> (Vec<Version>, Context) {
 }
 
 #[test]
-fn a_reader_gets_one_value_in_the_place_of_siblings_and_the_context_of_all_of_them() {
+fn a_reader_gets_one_merged_value_and_the_context_of_all_siblings() {
     let mut solo = solo();
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs(), deleted()]));
     let out = read(&mut solo, get(), &ours, &theirs);
-    assert_eq!(reply(&out), None, "the resolver is asked first");
+    assert_eq!(reply(&out), None, "the resolver is called first");
     let job = asked(&out);
     let Question::Merge(siblings) = &job.question else { panic!("{job:?}") };
     assert_eq!((&siblings.key[..], &siblings.values[..]), (&b"ks"[..], &["milk".into(), "eggs".into(), "".into()][..]));
-    assert_eq!((siblings.versions.len(), &siblings.versions.marks[..]), (1, &[0, 0, 1][..]), "deletes are told");
+    assert_eq!((siblings.versions.len(), &siblings.versions.marks[..]), (1, &[0, 0, 1][..]), "with the delete");
     let (versions, context) = told(&mut solo, &job, Ok(Merged::Value("milk, eggs".into())));
     let [merged] = &versions[..] else { panic!("{versions:?}") };
     assert_eq!(merged.value, Some("milk, eggs".into()));
@@ -90,19 +90,19 @@ fn a_reader_gets_one_value_in_the_place_of_siblings_and_the_context_of_all_of_th
 }
 
 #[test]
-fn some_of_the_siblings_may_be_all_that_is_shown() {
+fn a_resolver_may_keep_a_subset_of_the_siblings() {
     let mut solo = solo();
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs()]));
     for (kept, shown) in [(vec![1], vec![eggs()]), (vec![0, 1], vec![milk(), eggs()]), (vec![2], vec![])] {
         let out = read(&mut solo, get(), &ours, &theirs);
         let (versions, context) = told(&mut solo, &asked(&out), Ok(Merged::Kept(kept)));
         assert_eq!(versions, shown);
-        assert_eq!(context.spans().len(), 3, "a write with it replaces what was hidden as well");
+        assert_eq!(context.spans().len(), 3, "the context also covers the hidden siblings");
     }
 }
 
 #[test]
-fn nobody_is_asked_where_there_is_nothing_to_merge() {
+fn the_resolver_is_not_called_if_there_is_nothing_to_merge() {
     let mut solo = solo();
     let quick = |solo: &mut Solo, ours: &[Version], theirs: &[Version]| {
         found(&read(solo, get(), &record(ours.to_vec()), &record(theirs.to_vec()))).0
@@ -123,7 +123,7 @@ fn nobody_is_asked_where_there_is_nothing_to_merge() {
 }
 
 #[test]
-fn a_resolver_that_fails_a_reader_leaves_it_all_siblings() {
+fn a_reader_gets_all_siblings_if_the_resolver_fails() {
     let mut solo = solo();
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs()]));
     let failures = [
@@ -141,18 +141,18 @@ fn a_resolver_that_fails_a_reader_leaves_it_all_siblings() {
     }
     let out = read(&mut solo, Request { deadline_ms: Some(100), ..get() }, &ours, &theirs);
     let late = asked(&out);
-    assert_eq!(found(&solo.after(200)).0, [milk(), eggs()], "it thinks too long");
+    assert_eq!(found(&solo.after(200)).0, [milk(), eggs()], "the resolver times out");
     assert_eq!(solo.feed(done(late.job, Outcome::Told(Told::Merge(Ok(Merged::Kept(vec![0])))))), []);
 }
 
 #[test]
-fn where_owners_settle_by_value_a_reader_gets_what_they_would_make_of_their_differences() {
+fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     let mut solo = solo();
     let words = Key { keyspace: WORDS, ..key("k") };
     let get = || Request::new(Operation::Get { key: words.clone() });
     let found = |versions| Some(Ok(Answer::Found { versions, context: None, latest: Hlc::ZERO }));
     let out = read(&mut solo, get(), &record([milk()]), &record([milk()]));
-    assert_eq!(reply(&out), found(vec![milk()]), "they agree");
+    assert_eq!(reply(&out), found(vec![milk()]), "the owners agree");
     let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
     let out = solo.feed(done(job.job, Outcome::Told(Told::Merge(Ok(Merged::Value("eggs milk".into()))))));
     let Some(Ok(Answer::Found { versions, context: None, .. })) = reply(&out) else { panic!("{out:?}") };
@@ -166,9 +166,9 @@ fn where_owners_settle_by_value_a_reader_gets_what_they_would_make_of_their_diff
     assert!(matches!(&refused, Err(OpError::Invalid(said)) if said.contains("without a lifetime")), "{refused:?}");
 }
 
-/// Siblings would show what was deleted, where nobody expects any.
+/// Siblings would show a deleted value to a client that expects no siblings.
 #[test]
-fn where_owners_settle_a_reader_whose_resolver_is_late_gets_no_siblings() {
+fn a_read_fails_if_a_write_time_resolver_times_out() {
     let mut solo = solo();
     let get = Request::new(Operation::Get { key: Key { keyspace: WORDS, ..key("k") } });
     let out = read(&mut solo, Request { deadline_ms: Some(100), ..get }, &record([milk()]), &record([deleted()]));
@@ -177,13 +177,13 @@ fn where_owners_settle_a_reader_whose_resolver_is_late_gets_no_siblings() {
 }
 
 #[test]
-fn a_full_queue_turns_the_question_away_and_not_the_reader() {
+fn with_a_full_disk_queue_a_read_skips_the_resolver_and_returns_siblings() {
     let limits = Limits { disk_jobs_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let (ours, theirs) = (record([milk()]), record([eggs()]));
     let first = read(&mut solo, get(), &ours, &theirs);
     let job = asked(&first);
-    // The next one's own read finds the queue full; two other owners answer it.
+    // The local read of the second get finds the queue full, so the two other owners answer.
     let out = solo.ask(get());
     let mut last = Vec::new();
     for (to, message) in sends(&out) {

@@ -1,4 +1,4 @@
-//! Writes that arrive late keep their place in the order of their key.
+//! A write that reaches a replica late does not overtake a newer write of its key.
 
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
@@ -13,18 +13,18 @@ use alloc::collections::VecDeque;
 
 const LATE: NodeId = NodeId(3);
 
-/// Messages in flight: from, to, what.
+/// Messages in flight: sender, receiver and message.
 type Wire = VecDeque<(NodeId, NodeId, Message)>;
 
 impl Town {
-    /// A client asks a node; messages wait on the wire.
+    /// Submits a client request to a node, without delivering the resulting messages.
     fn ask(&mut self, node: u64, ticket: u64, request: Request) {
         self.now.wall_ms += 1;
         self.now.mono_us += 1_000;
         self.feed(NodeId(node), Input::Client { ticket: Ticket(ticket), request });
     }
 
-    /// Takes the writes for one node off the wire and delivers the rest.
+    /// Holds back and returns the writes for one node, and delivers all other messages.
     fn deliver_but(&mut self, late: NodeId) -> Wire {
         let is_late =
             |(_, to, message): &(NodeId, NodeId, Message)| *to == late && matches!(message, Message::Write { .. });
@@ -54,7 +54,8 @@ fn put(value: &'static str, deadline_ms: u64) -> Request {
     Request { quorum: Some(3), deadline_ms: Some(deadline_ms), request_id, ..Request::new(operation) }
 }
 
-/// `A` is stored by nodes 1 and 2 and read; `B` replaces it on all three.
+/// Nodes 1 and 2 store `A`, and a client reads it. Then `B` overwrites it on all three nodes. Returns the delayed write
+/// of `A` to node 3.
 fn overwritten(deadline_ms: u64) -> (Town, Wire) {
     let mut town = Town::new(&Limits::default());
     town.ask(1, 1, put("A", deadline_ms));
@@ -68,7 +69,7 @@ fn overwritten(deadline_ms: u64) -> (Town, Wire) {
 }
 
 #[test]
-fn a_write_that_was_read_and_replaced_does_not_come_back_with_the_last_replica() {
+fn an_overwritten_value_does_not_return_when_it_reaches_the_last_replica() {
     let (mut town, late) = overwritten(10_000);
     town.wire.extend(late);
     town.deliver();
@@ -79,7 +80,7 @@ fn a_write_that_was_read_and_replaced_does_not_come_back_with_the_last_replica()
 }
 
 #[test]
-fn a_retry_of_such_a_write_does_not_bring_it_back_either() {
+fn an_overwritten_value_does_not_return_when_its_write_is_retried() {
     let (mut town, _) = overwritten(200);
     town.pass(300);
     assert!(matches!(town.reply(1), Some(Err(_))), "{:?}", town.reply(1));

@@ -1,4 +1,4 @@
-//! Claims about the side that holds partitions.
+//! Tests of the node as a replica.
 
 use super::solo::{Solo, sends, stamp, write_of};
 use crate::cluster::{State, TableDigest};
@@ -41,13 +41,13 @@ fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
 }
 
 #[test]
-fn a_write_is_answered_when_the_disk_has_it() {
+fn a_write_is_acknowledged_after_the_store_has_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let out = solo.hear(N2, write_of(&key("k"), fresh(0), true));
     let [Effect::Disk(Job::Write(job))] = &out[..] else { panic!("{out:?}") };
     let out = solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
     assert_eq!(outcome(&out), WriteOutcome::Held);
-    assert_eq!(solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held))), [], "a job is done once");
+    assert_eq!(solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held))), [], "a job completes only once");
     assert_eq!(solo.node.load().jobs, 0);
 }
 
@@ -78,7 +78,7 @@ fn early_messages_are_bounded() {
 }
 
 #[test]
-fn a_fresh_write_may_be_one_epoch_old_and_not_two() {
+fn a_fresh_write_may_be_one_epoch_old_but_not_two() {
     let mut state = formed(3, (3, 2, 2));
     state.epoch = Epoch(5);
     let mut solo = Solo::member(1, &state);
@@ -88,12 +88,12 @@ fn a_fresh_write_may_be_one_epoch_old_and_not_two() {
     assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), of(3), true))), stale);
     assert!(
         matches!(solo.hear(N2, write_of(&key("k"), of(3), false))[..], [Effect::Disk(Job::Write(_))]),
-        "a repair may be"
+        "a repair may be older"
     );
 }
 
 #[test]
-fn nobody_is_served_who_has_other_tables_in_the_same_epoch() {
+fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     let state = formed(4, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let ours = state.table_digest();
@@ -107,24 +107,24 @@ fn nobody_is_served_who_has_other_tables_in_the_same_epoch() {
     };
     let said = |outcome| Some(Message::Found { tag: Tag(78), outcome });
     let other = ReadOutcome::Refused(Refused::OtherTable);
-    assert_eq!(ask(&mut solo, Epoch(1), ours), None, "the disk is asked");
+    assert_eq!(ask(&mut solo, Epoch(1), ours), None, "the read goes to the disk");
     assert_eq!(ask(&mut solo, Epoch(1), TableDigest(!ours.0)), said(other.clone()));
     assert_eq!(solo.node.take_forked(), [N2].into());
-    // The next epoch has other tables: whoever is still in the one before has those of then.
+    // The next epoch has a different ring. A peer in the previous epoch is compared with the previous ring.
     let next = State { epoch: Epoch(2), keyspaces: Default::default(), ..state.clone() };
     solo.learn(&next);
     assert_ne!(next.table_digest(), ours);
     assert_ne!(ask(&mut solo, Epoch(1), ours), said(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.table_digest()), said(other));
     assert_eq!(solo.node.figures().forks, 2);
-    // One that was never in that epoch can't tell.
+    // A node that was never in the peer's epoch cannot detect a fork.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), said(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.figures().forks, 0);
 }
 
 #[test]
-fn what_is_not_ours_is_refused() {
+fn writes_for_other_owners_and_invalid_writes_are_refused() {
     let state = formed(4, (3, 2, 2));
     let away = ["a", "b", "c", "d", "e", "f"].map(key).into_iter().find(|k| stranger(&state, k).0 == 1).unwrap();
     let mut solo = Solo::member(1, &state);
@@ -133,12 +133,12 @@ fn what_is_not_ours_is_refused() {
     assert_eq!(outcome(&solo.hear(N2, write_of(&unknown, fresh(0), true))), refused(Refused::UnknownKeyspace));
     let long = Key { sort_key: vec![0; 5_000].into(), ..key("k") };
     assert_eq!(outcome(&solo.hear(N2, write_of(&long, fresh(0), true))), refused(Refused::Damaged));
-    assert_eq!(solo.hear(NodeId(99), write_of(&key("k"), fresh(0), true)), [], "nobody answers a stranger");
+    assert_eq!(solo.hear(NodeId(99), write_of(&key("k"), fresh(0), true)), [], "a non-member gets no answer");
     assert_eq!(solo.node.figures().nonsense, 2);
 }
 
 #[test]
-fn large_values_that_wait_are_bounded_by_their_bytes() {
+fn queued_large_values_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 20_000, ..Limits::default() };
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::bounded(1, &state, limits);
@@ -149,7 +149,7 @@ fn large_values_that_wait_are_bounded_by_their_bytes() {
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
     solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
-    // And those that wait for their epoch.
+    // Writes that wait for their epoch have the same limit.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
@@ -158,44 +158,44 @@ fn large_values_that_wait_are_bounded_by_their_bytes() {
 }
 
 #[test]
-fn beyond_its_disk_queue_an_owner_is_busy() {
+fn an_owner_with_a_full_disk_queue_answers_busy() {
     let limits = Limits { disk_jobs_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     solo.hear(N2, write_of(&key("k"), fresh(0), true));
     assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
 }
 
-/// A node that has yet to fetch the partition holds nothing, which says nothing.
+/// A new owner that has not fetched the partition yet has no records, so its empty answer proves nothing.
 #[test]
-fn an_owner_to_be_does_not_make_a_damaged_record_an_absent_one() {
+fn scrub_does_not_restore_an_empty_record_from_a_future_owner() {
     let mut state = formed(1, (1, 1, 1));
     state.members.extend(formed(2, (1, 1, 1)).members);
     state.asked += 1;
-    let due = state.due().expect("the second one shall own something");
+    let due = state.due().expect("node 2 is due to get partitions");
     state.apply(&due).expect("a change begins");
     let moves = |key: &Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all().len() == 2;
     let key = (0..).map(|i| key(&format!("key {i}"))).find(moves).unwrap();
     let mut solo = Solo::member(1, &state);
     let read = Job::Read(ReadJob { job: JobId(0), key: key.clone(), want: Want::Record });
     let failed = read.done(Outcome::Found(ReadOutcome::Refused(Refused::DamagedRecord)));
-    let check = scrub_job(&solo.feed(Input::Done(failed))).expect("it is looked at");
+    let check = scrub_job(&solo.feed(Input::Done(failed))).expect("scrub checks the record");
     let damaged = vec![key.engine_key(PARTITION_BITS).into()];
     let outcome = ScrubOutcome::Checked(Checked { damaged, ..Checked::default() });
     let out = solo.feed(done(check.job, Outcome::Scrubbed(outcome)));
     let (other, message) = sends(&out).remove(0);
     let Message::Read { tag, .. } = message else { panic!("{message:?}") };
     let out = solo.found(other, tag, ReadOutcome::Record(Record::default()));
-    assert_eq!(scrub_job(&out), None, "it stays damaged");
+    assert_eq!(scrub_job(&out), None, "the record stays damaged");
 }
 
 #[test]
-fn a_requested_partition_is_read_from_its_start_when_the_one_before_it_leaves() {
+fn scrub_starts_the_next_partition_at_bucket_0_if_the_current_one_moves_away() {
     let (all_own, one_owns) = (formed(3, (3, 2, 2)), formed(3, (1, 1, 1)));
     let stays = |partition: &PartitionId| one_owns.holds(NodeId(1), *partition, 1);
     let (kept, gone): (Vec<_>, Vec<_>) = all_own.partitions().partition(stays);
     let (kept, gone) = (kept[0], gone[0]);
     let mut solo = Solo::member(1, &all_own);
-    let first = scrub_job(&solo.feed(Input::Scrub { partition: Some(gone) })).expect("it is read");
+    let first = scrub_job(&solo.feed(Input::Scrub { partition: Some(gone) })).expect("a scrub job");
     solo.feed(Input::Scrub { partition: Some(kept) });
     let read_up_to = |bucket| ScrubOutcome::Looked(Looked { next: Some(bucket), ..Looked::default() });
     let second = scrub_job(&solo.feed(done(first.job, Outcome::Scrubbed(read_up_to(9))))).expect("the rest");

@@ -1,4 +1,4 @@
-//! Retries of operations on data types: an owner that gets one asks the others before it applies anything.
+//! Tests of deduplication: before an owner applies a retried operation on a data type, it asks the other owners.
 
 use super::solo::{BIRTH_MS, Solo, own_write, reply, sends, tag};
 use crate::cluster::{Addresses, Entry, Openings, State, Wish};
@@ -36,7 +36,7 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// The other owners that are asked, and the tag and the claim of the question.
+/// The receivers, the tag and the claim of the deduplication requests among the effects.
 fn asked(effects: &[Effect]) -> (Vec<NodeId>, Tag, Hlc) {
     let recall = |(to, message)| match message {
         Message::Recall { tag, id: asked, claim, .. } if asked == id() => Some((to, tag, claim)),
@@ -50,7 +50,7 @@ fn none() -> WriteOutcome {
     WriteOutcome::Recalled(None)
 }
 
-/// Answers the read that an operation begins with, and returns what is applied.
+/// Answers the quorum read of an operation, and returns the action of the resulting local write.
 fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<Deed> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
@@ -63,7 +63,7 @@ fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<Deed> {
 }
 
 #[test]
-fn a_first_attempt_asks_nobody() {
+fn a_first_attempt_is_applied_without_deduplication() {
     let mut solo = solo();
     let out = solo.ask(add(false));
     assert_eq!(applied(&mut solo, &out, &Record::default()), Some(Deed::Operate("a".into())));
@@ -77,7 +77,7 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     assert_eq!(to, [N2, N3]);
     assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
     assert_eq!(solo.written(N2, tag, none()), []);
-    // One of them was busy, or its answer was lost.
+    // Node 3 was busy, or its answer was lost.
     let again = solo.after(150);
     assert_eq!(asked(&again).0, [N3]);
     let out = solo.written(N3, tag, none());
@@ -91,7 +91,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::Recalled(Some((dot, theirs.clone()))));
-    // The owners that are read next may not hold it.
+    // The owners in the following quorum read may not have the operation.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -109,7 +109,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
 }
 
 #[test]
-fn while_an_owner_is_silent_nothing_is_applied_and_the_error_names_it() {
+fn a_retry_is_not_applied_while_an_owner_is_silent_and_the_error_names_it() {
     let mut solo = solo();
     let out = solo.ask(Request { deadline_ms: Some(1_000), ..add(true) });
     solo.feed(done(own_write(&out).0, Outcome::Written(none())));
@@ -122,7 +122,7 @@ fn while_an_owner_is_silent_nothing_is_applied_and_the_error_names_it() {
 }
 
 #[test]
-fn a_first_attempt_ends_when_a_retry_elsewhere_takes_its_place() {
+fn a_first_attempt_ends_when_a_retry_on_another_node_claims_it() {
     let mut solo = solo();
     let first = solo.ask(add(false));
     let claim = Hlc::from_ms(solo.now.wall_ms);
@@ -135,27 +135,27 @@ fn a_first_attempt_ends_when_a_retry_elsewhere_takes_its_place() {
     ));
     assert_eq!(applied(&mut solo, &first, &Record::default()), None);
     assert!(solo.is_idle());
-    // It is known as a retry from now on, also where its client does not say so.
+    // From here on the request counts as a retry, even if the client does not mark it as one.
     assert_eq!(asked(&solo.ask(add(false))).0, [N2, N3]);
 }
 
 #[test]
-fn the_latest_of_several_retries_is_the_one_that_may_be_applied() {
+fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let mut solo = solo();
     let out = solo.ask(add(true));
     let (_, tag, claim) = asked(&out);
     let later = Hlc(claim.0 + 5);
     let out = solo.hear(N2, Message::Recall { tag: Tag(5), key: tally(), id: id(), claim: later });
-    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "it is looked up: {out:?}");
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "a receipt lookup: {out:?}");
     let earlier = solo.hear(N3, Message::Recall { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleStamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
-    // Another owner says the same to this node, which tries once more with a later claim.
+    // Another owner refuses this node's claim too, so this node retries with a later claim.
     let out = solo.written(N2, tag, refusal);
     assert!(asked(&out).2 > later);
 }
 
-/// n4 joins, and is declared dead so many milliseconds after the start of the test.
+/// A cluster state in which n4 has joined, and was declared dead `at_ms` after the start of the test.
 fn removed(at_ms: i64) -> State {
     let mut state = formed(3, (3, 2, 2));
     let at = |name: &str| format!("n4.test:{name}");
@@ -178,7 +178,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Retries an operation whose request id was made so long after the start. The error when all members know nothing.
+/// Retries an operation whose request id was created `made_ms` after the start. No member has a receipt. Returns the
+/// error, or `None` if the retry proceeds.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(BIRTH_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.ask(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });
@@ -192,7 +193,7 @@ fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
 }
 
 #[test]
-fn a_member_that_left_may_have_applied_only_operations_that_are_older() {
+fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
     let unknown = OpError::EarlierAttempt { silent: vec![N4] };
     let mut solo = solo();
     solo.after(5_000);

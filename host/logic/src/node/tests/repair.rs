@@ -1,4 +1,4 @@
-//! Claims about what reads mend after their reply.
+//! Tests of read repair.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag};
 use crate::model::id::NodeId;
@@ -41,7 +41,7 @@ fn digest(version: Version) -> ReadOutcome {
     ReadOutcome::Digest(Record::of(version).digest())
 }
 
-/// The repairs among the effects: to whom, under which tag, with what.
+/// The read repairs among the effects: receiver, tag and version.
 fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     let repair = |(to, message)| match message {
         Message::Write { tag, version, fresh: false, durability: Durability::Os, .. } => Some((to, tag, version)),
@@ -50,7 +50,7 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     sends(effects).into_iter().filter_map(repair).collect()
 }
 
-/// A read that finds node 1 with `mine` and a peer with `theirs`; the peer, and what the last answer led to.
+/// Runs a read that finds `mine` on node 1 and `theirs` on a peer. Returns the peer and the effects of its last answer.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.ask(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
@@ -60,12 +60,12 @@ fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Ve
 }
 
 #[test]
-fn a_stale_peer_is_mended_after_the_reply() {
+fn a_stale_peer_is_repaired_after_the_reply() {
     let mut solo = solo();
     let (peer, out) = differing(&mut solo, record(new()), old());
-    assert!(matches!(out[0], Effect::Reply { .. }), "the client does not wait for it: {out:?}");
+    assert!(matches!(out[0], Effect::Reply { .. }), "the client does not wait for the repair: {out:?}");
     let [(to, tag, version)] = &repairs(&out)[..] else { panic!("{out:?}") };
-    assert_eq!((*to, version), (peer, &new()), "the version as it is, under its own name");
+    assert_eq!((*to, version), (peer, &new()), "the repair keeps the version and its dot");
     assert_eq!(solo.node.figures(), Figures { repairs: [1, 0, 0, 0, 0], records_fetched: 1, ..Figures::default() });
     assert!(!solo.is_still());
     solo.written(peer, *tag, WriteOutcome::Held);
@@ -73,7 +73,7 @@ fn a_stale_peer_is_mended_after_the_reply() {
 }
 
 #[test]
-fn an_absent_peer_is_mended() {
+fn a_peer_without_the_key_is_repaired() {
     let mut solo = solo();
     let out = solo.ask(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
@@ -85,7 +85,7 @@ fn an_absent_peer_is_mended() {
 }
 
 #[test]
-fn our_own_disk_is_mended() {
+fn a_stale_local_store_is_repaired() {
     let mut solo = solo();
     let (_, out) = differing(&mut solo, record(old()), new());
     assert_eq!(repairs(&out), []);
@@ -99,7 +99,7 @@ fn our_own_disk_is_mended() {
 }
 
 #[test]
-fn an_answer_that_comes_after_the_reply_is_mended_too() {
+fn an_owner_that_answers_after_the_reply_is_repaired_too() {
     let mut solo = solo();
     let first = solo.ask(get());
     let question = tag(&first);
@@ -117,7 +117,7 @@ fn an_answer_that_comes_after_the_reply_is_mended_too() {
 }
 
 #[test]
-fn a_read_waits_for_late_owners_only_so_long() {
+fn a_read_lingers_for_slow_owners_only_for_a_limited_time() {
     let mut solo = solo();
     let first = solo.ask(get());
     let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
@@ -131,7 +131,7 @@ fn a_read_waits_for_late_owners_only_so_long() {
 }
 
 #[test]
-fn reads_that_linger_are_bounded() {
+fn the_number_of_lingering_reads_is_bounded() {
     let limits = Limits { lingering_max: 1, operations_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     for _ in 0..3 {
@@ -139,13 +139,13 @@ fn reads_that_linger_are_bounded() {
         let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
         solo.after(Limits::default().hedge_after_ms);
         solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
-        assert!(reply(&solo.found(peer, tag(&first), digest(new()))).is_some(), "and take no place of others");
+        assert!(reply(&solo.found(peer, tag(&first), digest(new()))).is_some(), "lingering blocks no new read");
     }
     assert_eq!((solo.node.ops.len(), solo.node.lingering), (1, 1));
 }
 
 #[test]
-fn repairs_under_way_are_bounded_and_forgotten_without_an_answer() {
+fn repairs_in_flight_are_bounded_and_expire_without_an_answer() {
     let limits = Limits { repairs_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     assert_eq!(repairs(&differing(&mut solo, record(new()), old()).1).len(), 1);
@@ -156,7 +156,7 @@ fn repairs_under_way_are_bounded_and_forgotten_without_an_answer() {
 }
 
 #[test]
-fn who_is_not_linked_is_not_mended() {
+fn an_owner_without_a_link_is_not_repaired() {
     let mut solo = solo();
     let out = solo.ask(Request { quorum: Some(3), ..get() });
     solo.feed(done(own_read(&out), Outcome::Found(record(new()))));

@@ -1,4 +1,4 @@
-//! Requests that are sent again, by clients, by the nodes between them and an owner, and to owners.
+//! Tests of requests that a client, a forwarding node or a coordinator sends again.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::model::context::Context;
@@ -17,9 +17,9 @@ fn put(key: Key, value: &'static str) -> Request {
     Request { request_id: Some(5), deadline_ms: Some(100), ..request }
 }
 
-/// Otherwise the retry would go out under the name that its own context says is past, and both would be gone.
+/// If the retry reused the first attempt's dot, its own context would supersede it, and both writes would be lost.
 #[test]
-fn a_retry_that_has_seen_the_first_attempt_writes_over_it() {
+fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let cart = Key { keyspace: CARTS, ..key("cart") };
     let sent = solo.ask(put(cart.clone(), "v"));
@@ -28,12 +28,12 @@ fn a_retry_that_has_seen_the_first_attempt_writes_over_it() {
     let first = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 40 };
     let context: Context = [first].into_iter().collect();
     let out = solo.ask(Request { context: Some(context.clone()), ..put(cart, "v") });
-    assert_eq!(own_write(&out).1.dot.counter, 0, "it gets a name of its own");
+    assert_eq!(own_write(&out).1.dot.counter, 0, "the retry gets a new dot");
     assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.past == context), "{out:?}");
 }
 
 #[test]
-fn an_owner_that_can_not_write_is_no_reason_to_refuse_it() {
+fn a_write_is_forwarded_to_the_next_owner_if_the_first_cannot_coordinate() {
     let state = formed(5, (3, 2, 2));
     for own_trouble in [OpError::ClockOff { offset_ms: 900 }, OpError::NotAdmitted] {
         let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
@@ -45,9 +45,9 @@ fn an_owner_that_can_not_write_is_no_reason_to_refuse_it() {
     }
 }
 
-/// The owner may have answered on a stream that broke, which this node does not see.
+/// The owner may have replied on a stream that broke without this node noticing.
 #[test]
-fn a_read_is_handed_on_once_more_when_the_owner_comes_again() {
+fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     let state = formed(5, (3, 2, 2));
     let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
     let asked = sends(&solo.ask(Request::new(Operation::Get { key: key("k") }))).remove(0);
@@ -65,9 +65,9 @@ fn a_read_is_handed_on_once_more_when_the_owner_comes_again() {
     );
 }
 
-/// Its questions are of the epoch of now where a new link carries them, but its answers count by the rule of then.
+/// A read that is resent on a new link carries the current epoch, but still counts its old quorum.
 #[test]
-fn a_read_that_more_must_answer_by_now_is_begun_anew() {
+fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));
     let mut solo = Solo::member(1, &state);
     let out = solo.ask(Request::new(Operation::Get { key: key("k") }));

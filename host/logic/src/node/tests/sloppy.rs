@@ -1,4 +1,4 @@
-//! Claims about writes for which other nodes stand in for owners.
+//! Tests of sloppy quorums, and of quorums that must span zones.
 
 use super::solo::{Solo, own_read, reply, sends, tag};
 use crate::cluster::ring::{Candidate, Ring};
@@ -26,7 +26,7 @@ fn put() -> Request {
     Request { sloppy: true, ..Request::new(operation) }
 }
 
-/// Five nodes, N = 3, W = 2: the owners of the key, and the others.
+/// A cluster of five nodes with N = 3 and W = 2. Returns its state, the owners of the key, and the other nodes.
 fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
     let state = formed(5, (3, 2, 2));
     let owners: Vec<NodeId> = state.owners(key("k").place(PARTITION_BITS).partition, 3).to_vec();
@@ -34,7 +34,7 @@ fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
     (state, owners.try_into().unwrap(), others.try_into().unwrap())
 }
 
-/// Nodes that are asked to stand in, and for whom.
+/// The requests to store a hint among the effects: fallback node, owner and tag.
 fn kept(effects: &[Effect]) -> Vec<(NodeId, NodeId, Tag)> {
     let keep = |(to, message)| match message {
         Message::Keep { tag, owner, .. } => Some((to, owner, tag)),
@@ -52,10 +52,10 @@ fn acks(effects: &[Effect]) -> (u8, u8) {
 
 fn hint_job(effects: &[Effect]) -> HintJob {
     let job = |effect: &Effect| if let Effect::Disk(Job::Hint(job)) = effect { Some(job.clone()) } else { None };
-    effects.iter().find_map(job).expect("work on the hints")
+    effects.iter().find_map(job).expect("a hint job")
 }
 
-/// An owner of five nodes, of whom these are away.
+/// Submits a request to an owner in a cluster of five nodes, while the nodes in `away` are down.
 fn owner_without(away: &[NodeId], request: Request) -> (Solo, Vec<Effect>) {
     let (state, owners, _) = five();
     let mut solo = Solo::member(owners[0].0, &state);
@@ -67,7 +67,7 @@ fn owner_without(away: &[NodeId], request: Request) -> (Solo, Vec<Effect>) {
 }
 
 #[test]
-fn a_stand_in_counts_towards_w_and_the_answer_says_so() {
+fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     let (_, [_, b, c], [x, y]) = five();
     let (mut solo, out) = owner_without(&[b, c], put());
     let asked = kept(&out);
@@ -75,13 +75,13 @@ fn a_stand_in_counts_towards_w_and_the_answer_says_so() {
     assert!([x, y].contains(&stand_in) && [b, c].contains(&owner));
     assert_eq!(reply(&solo.held_here(&out)), None);
     assert_eq!(acks(&solo.written(stand_in, tag, HELD)), (1, 1));
-    // Whoever nobody stands in for is owed a hint as ever, and that one does not count.
+    // The owner without a fallback node gets an ordinary hint, which does not count towards W.
     let owed: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
     assert_eq!(owed, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }
 
 #[test]
-fn without_being_asked_for_nobody_stands_in() {
+fn a_write_that_is_not_sloppy_uses_no_fallback_node() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[b, c], Request { sloppy: false, deadline_ms: Some(500), ..put() });
     assert_eq!((kept(&out), reply(&solo.held_here(&out))), (Vec::new(), None));
@@ -91,7 +91,7 @@ fn without_being_asked_for_nobody_stands_in() {
 }
 
 #[test]
-fn a_cluster_without_other_nodes_has_no_stand_ins_and_our_own_hints_are_no_second_node() {
+fn hints_on_an_owner_do_not_count_towards_w() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     for node in [2, 3] {
         solo.link(NodeId(node), false);
@@ -102,14 +102,14 @@ fn a_cluster_without_other_nodes_has_no_stand_ins_and_our_own_hints_are_no_secon
 }
 
 #[test]
-fn an_owner_that_is_late_is_stood_in_for_and_one_that_answers_in_time_is_not() {
+fn a_slow_owner_gets_a_fallback_node_and_a_prompt_one_does_not() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[], put());
     solo.held_here(&out);
     assert_eq!(kept(&solo.after(Limits::default().stand_in_after_ms - 1)), []);
     let asked = kept(&solo.after(1));
     assert_eq!(asked.len(), 1, "{asked:?}");
-    assert_eq!(acks(&solo.written(c, tag(&out), HELD)), (2, 0), "it may still answer first");
+    assert_eq!(acks(&solo.written(c, tag(&out), HELD)), (2, 0), "the owner may still answer first");
     let (mut solo, out) = owner_without(&[], put());
     solo.held_here(&out);
     assert_eq!(acks(&solo.written(b, tag(&out), HELD)), (2, 0));
@@ -117,7 +117,7 @@ fn an_owner_that_is_late_is_stood_in_for_and_one_that_answers_in_time_is_not() {
 }
 
 #[test]
-fn where_a_stand_in_refuses_or_its_link_breaks_another_one_is_asked() {
+fn another_fallback_node_is_asked_after_a_refusal_or_a_broken_link() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[b, c], put());
     let (first, _, tag) = kept(&out)[0];
@@ -132,7 +132,7 @@ fn where_a_stand_in_refuses_or_its_link_breaks_another_one_is_asked() {
 }
 
 #[test]
-fn a_node_that_owns_nothing_coordinates_a_sloppy_write_when_no_owner_is_in_reach() {
+fn a_non_owner_coordinates_a_sloppy_write_if_no_owner_is_reachable() {
     let (state, owners, [x, y]) = five();
     let mut solo = Solo::member(x.0, &state);
     for owner in owners {
@@ -149,7 +149,7 @@ fn a_node_that_owns_nothing_coordinates_a_sloppy_write_when_no_owner_is_in_reach
     assert_eq!(acks(&solo.written(y, tag, HELD)), (0, 2));
 }
 
-/// A node that is asked to keep a write of node 2 for `owner`.
+/// Creates node `me`, and sends it a request to store a hint for `owner`.
 fn asked_to_keep(limits: Limits, me: NodeId, owner: NodeId, key: Key, version: Version) -> (Solo, Vec<Effect>) {
     let mut solo = Solo::bounded(me.0, &five().0, limits);
     let from = NodeId(if me.0 == 1 { 2 } else { 1 });
@@ -163,11 +163,11 @@ fn version() -> Version {
 }
 
 #[test]
-fn a_stand_in_answers_when_its_disk_holds_the_hint_and_hands_it_over() {
+fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
     let (_, [a, _, _], [x, _]) = five();
     let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
     let HintJob { job, work: HintWork::Keep(hint, Durability::Sync) } = hint_job(&out) else { panic!("{out:?}") };
-    assert!(hint.counted && sends(&out).is_empty(), "no answer before the disk's");
+    assert!(hint.counted && sends(&out).is_empty(), "no ack before the hint is stored");
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)));
     assert!(matches!(sends(&out)[..], [(_, Message::Written { tag: Tag(7), outcome: HELD })]), "{out:?}");
     assert_eq!(solo.node.hints().map(|(o, owed)| (o, owed.counted)).collect::<Vec<_>>(), [(a, 1)]);
@@ -180,13 +180,13 @@ fn a_stand_in_answers_when_its_disk_holds_the_hint_and_hands_it_over() {
         other => panic!("{other:?}"),
     };
     assert_eq!(to, a);
-    // Whatever the owner says, what was promised stays until it holds it.
+    // A hint that counted towards a quorum stays until the owner has stored it, whatever the refusal.
     solo.written(a, tag, WriteOutcome::Refused(Refused::TooManySiblings));
     assert_eq!(solo.node.hints().count(), 1);
 }
 
 #[test]
-fn a_stand_in_that_has_no_room_or_can_never_hand_it_over_refuses() {
+fn a_fallback_node_refuses_a_hint_that_it_cannot_store_or_deliver() {
     let (_, [a, _, _], [x, y]) = five();
     let none = Limits { hint_bytes_per_owner_max: 10, ..Limits::default() };
     let damaged = Version { digest: 1, ..version() };
@@ -205,7 +205,7 @@ fn a_stand_in_that_has_no_room_or_can_never_hand_it_over_refuses() {
 }
 
 #[test]
-fn who_shall_leave_stands_in_for_nobody() {
+fn a_leaving_member_is_no_fallback_node() {
     let (mut state, [a, b, c], [x, y]) = five();
     state.members.get_mut(&x).unwrap().standing = Standing::Leaving;
     for _ in 0..4 {
@@ -233,7 +233,7 @@ fn who_shall_leave_stands_in_for_nobody() {
 }
 
 #[test]
-fn what_a_stand_in_could_not_keep_is_refused_and_not_dropped() {
+fn a_failed_store_on_a_fallback_node_is_a_refusal_not_a_dropped_hint() {
     let (_, [a, _, _], [x, _]) = five();
     let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
     let job = hint_job(&out).job;
@@ -244,12 +244,12 @@ fn what_a_stand_in_could_not_keep_is_refused_and_not_dropped() {
 }
 
 #[test]
-fn hints_that_counted_go_to_the_owners_that_there_are_when_theirs_has_left() {
+fn a_counted_hint_goes_to_a_new_owner_if_its_owner_has_left() {
     let is_owner = five().2.map(hint_of_one_that_left);
     assert!(is_owner.contains(&true) && is_owner.contains(&false), "{is_owner:?}");
 }
 
-/// Whether the stand-in is an owner itself then.
+/// Checks the delivery of a hint whose owner has left. Returns whether the fallback node became an owner.
 fn hint_of_one_that_left(stand_in: NodeId) -> bool {
     let (mut state, [a, _, _], _) = five();
     let (mut solo, out) = asked_to_keep(Limits::default(), stand_in, a, key("k"), version());
@@ -261,14 +261,14 @@ fn hint_of_one_that_left(stand_in: NodeId) -> bool {
     let ring = Ring::solve(PARTITION_BITS, 3, &left, state.ring.as_ref()).unwrap();
     state.ring = Some(ring);
     solo.learn(&state);
-    assert_eq!(solo.node.hints().count(), 1, "it stays: it was promised");
+    assert_eq!(solo.node.hints().count(), 1, "a counted hint stays");
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, .. } = hint_job(&load);
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
     let owners = owners(&state, &key("k"));
     let is_owner = owners.contains(&stand_in);
     let out = if is_owner {
-        assert!(sends(&out).is_empty(), "its own disk will do, also where it is the only owner");
+        assert!(sends(&out).is_empty(), "a new owner writes the hint to its own store");
         solo.held_here(&out)
     } else {
         let [(to, Message::Write { tag, .. })] = sends(&out)[..] else { panic!("{out:?}") };
@@ -290,18 +290,18 @@ fn confirmed(zones: [&str; 3], node_confirms: u8) -> (Solo, [NodeId; 3], Vec<Eff
 }
 
 #[test]
-fn nodes_of_one_zone_confirm_as_one() {
+fn acks_from_one_zone_count_as_one_for_node_confirms() {
     let (mut solo, [_, b, c], out) = confirmed(["a", "a", "b"], 2);
     assert_eq!(reply(&solo.held_here(&out)), None);
-    assert_eq!(reply(&solo.written(b, tag(&out), HELD)), None, "W is there, but in one zone");
+    assert_eq!(reply(&solo.written(b, tag(&out), HELD)), None, "W acks, but all from one zone");
     assert_eq!(acks(&solo.written(c, tag(&out), HELD)), (3, 0));
     let (mut solo, [_, b, _], out) = confirmed(["", "", ""], 2);
     solo.held_here(&out);
-    assert_eq!(acks(&solo.written(b, tag(&out), HELD)), (2, 0), "without zones every node is one");
+    assert_eq!(acks(&solo.written(b, tag(&out), HELD)), (2, 0), "a node without a zone is its own zone");
 }
 
 #[test]
-fn more_zones_than_there_are_is_an_error_that_says_so() {
+fn node_confirms_above_the_number_of_zones_is_a_clear_error() {
     let says = |out: &[Effect]| match reply(out) {
         Some(Err(OpError::Invalid(text))) => text,
         other => panic!("{other:?}"),
@@ -313,7 +313,7 @@ fn more_zones_than_there_are_is_an_error_that_says_so() {
 }
 
 #[test]
-fn a_write_that_was_refused_may_be_sent_again_under_its_id() {
+fn a_refused_write_may_be_sent_again_with_its_request_id() {
     let (mut state, owners, _) = five();
     state.members.get_mut(&owners[0]).unwrap().zone = "a".into();
     state.members.get_mut(&owners[1]).unwrap().zone = "a".into();
@@ -321,11 +321,11 @@ fn a_write_that_was_refused_may_be_sent_again_under_its_id() {
     let asked = |confirms| Request { sloppy: false, request_id: Some(5), node_confirms: Some(confirms), ..put() };
     assert!(matches!(reply(&solo.ask(asked(3))), Some(Err(OpError::Invalid(_)))));
     let out = solo.ask(asked(2));
-    assert_eq!((reply(&out), sends(&out).len()), (None, 2), "it is new");
+    assert_eq!((reply(&out), sends(&out).len()), (None, 2), "the write starts as a new one");
 }
 
 #[test]
-fn a_read_asks_owners_until_they_lie_far_enough_apart() {
+fn a_read_asks_owners_in_enough_zones() {
     let (mut state, owners, _) = five();
     for (owner, zone) in owners.iter().zip(["a", "a", "b"]) {
         state.members.get_mut(owner).unwrap().zone = zone.into();
@@ -334,13 +334,13 @@ fn a_read_asks_owners_until_they_lie_far_enough_apart() {
     let get = Request { node_confirms: Some(2), quorum: Some(1), ..Request::new(Operation::Get { key: key("k") }) };
     let out = solo.ask(get);
     let to: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
-    assert_eq!(to, [owners[2]], "the one in the other zone");
+    assert_eq!(to, [owners[2]], "the owner in the other zone");
     let answer: Option<Reply> = reply(&out);
     assert_eq!(answer, None);
 }
 
 #[test]
-fn late_reads_are_hedged_after_what_recent_ones_took() {
+fn the_hedge_delay_follows_the_latency_of_recent_reads() {
     let mut solo = Solo::member(1, &formed(3, (3, 1, 2)));
     let most = Limits::default().hedge_after_ms * 1_000;
     assert_eq!(solo.node.hedge_after_us(), most);
@@ -353,6 +353,6 @@ fn late_reads_are_hedged_after_what_recent_ones_took() {
     let after = solo.node.hedge_after_us();
     assert!((3_000..4_000).contains(&after), "{after}");
     let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
-    assert_eq!(sends(&out).len(), 0, "R = 1: our own disk is enough");
-    assert_eq!(sends(&solo.after(5)).len(), 2, "and it is late");
+    assert_eq!(sends(&out).len(), 0, "R = 1: the local store is enough");
+    assert_eq!(sends(&solo.after(5)).len(), 2, "the slow read is hedged");
 }

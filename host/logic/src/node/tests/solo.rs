@@ -1,4 +1,4 @@
-//! One node, fed by hand.
+//! A test harness for a single node. The test plays its clients, its peers and its disk.
 
 use crate::cluster::gossip::GossipSettings;
 use crate::cluster::{State, TableDigest};
@@ -15,10 +15,10 @@ use crate::protocol::request::Request;
 use crate::testing::{Rules, done};
 use std::sync::Arc;
 
-/// Unix time when a test begins, milliseconds.
+/// The Unix time at which a test starts, in milliseconds.
 pub(super) const BIRTH_MS: u64 = 1_800_000_000_000;
 
-/// A stamp `ms` after the birth.
+/// The timestamp `ms` milliseconds after the start of the test.
 pub(super) fn stamp(ms: u64) -> Hlc {
     Hlc::from_ms(BIRTH_MS + ms)
 }
@@ -30,19 +30,19 @@ pub(super) struct Solo {
 }
 
 impl Solo {
-    /// Opening `me` of node `me`, which knows nothing yet.
+    /// Node `me` without cluster state. Its boot id is `me` too.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
         let (opening, gossip) = (u128::from(me), GossipSettings::default());
         let node = Node::new(NodeOptions { me: NodeId(me), opening, limits, gossip, seed: 1, unsure: Vec::new() });
         Self { node, now: Now { mono_us: 0, wall_ms: BIRTH_MS }, rules: Rules::Work }
     }
 
-    /// A member of a formed cluster, with streams to all others, whose clocks agree with its own.
+    /// A member of a formed cluster. It is linked to all other members, and their clocks agree with its own.
     pub(super) fn member(me: u64, state: &State) -> Self {
         Self::bounded(me, state, Limits::default())
     }
 
-    /// The same with bounds of its own.
+    /// Like [`Self::member`], with custom limits.
     pub(super) fn bounded(me: u64, state: &State, limits: Limits) -> Self {
         let mut solo = Self::new(me, limits);
         solo.learn(state);
@@ -53,11 +53,11 @@ impl Solo {
         solo
     }
 
-    /// Takes one input. Gossip among the effects is left out: it has tests of its own.
+    /// Runs one step, and returns its effects without those of gossip and tombstone GC, which have their own tests.
     pub(super) fn feed(&mut self, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
-        // A disk that was never purged says so at once.
+        // Answer the load of the GC watermarks at once, like a disk that was never purged.
         let marks = |effect: &Effect| match effect {
             Effect::Disk(Job::Seal(SealJob { job, work: SealWork::Marks })) => Some(*job),
             _ => None,
@@ -78,14 +78,14 @@ impl Solo {
         self.feed(Input::Client { ticket: Ticket(1), request })
     }
 
-    /// Asks something that is answered at once.
+    /// Submits a request that the node must answer at once, and returns the reply.
     pub(super) fn refusal(&mut self, request: Request) -> Reply {
         let out = self.ask(request);
         assert_eq!(out.len(), 1, "{out:?}");
-        reply(&out).expect("an answer at once")
+        reply(&out).expect("an immediate reply")
     }
 
-    /// A peer that has the same tables.
+    /// Delivers a message from a peer, after setting its ring digest to this node's.
     pub(super) fn hear(&mut self, from: NodeId, mut message: Message) -> Vec<Effect> {
         if let Message::Write { table, .. } | Message::Keep { table, .. } | Message::Read { table, .. } = &mut message {
             *table = self.node.state.table_digest();
@@ -110,27 +110,27 @@ impl Solo {
         self.feed(Input::Link { peer, up })
     }
 
-    /// Lets time pass.
+    /// Advances time, and ticks the node.
     pub(super) fn after(&mut self, ms: u64) -> Vec<Effect> {
         self.now.mono_us += ms * 1_000;
         self.now.wall_ms += ms;
         self.feed(Input::Tick)
     }
 
-    /// Our own disk did what a write asked it.
+    /// Completes the local write job among the effects successfully.
     pub(super) fn held_here(&mut self, effects: &[Effect]) -> Vec<Effect> {
         let job = own_write(effects).0;
         self.feed(done(job, Outcome::Written(WriteOutcome::Held)))
     }
 
-    /// Nothing is left of any operation.
+    /// Whether no operation waits for its reply. Operations may still linger.
     pub(super) fn is_idle(&self) -> bool {
         let node = &self.node;
         let empty = node.operations() == 0 && node.deadlines.len() == node.lingering && node.awaiting_epoch.is_empty();
         empty && node.early.is_empty() && node.ops_bytes == 0
     }
 
-    /// Not even late owners are waited for.
+    /// Whether the node is idle, and also has no lingering operation or read repair.
     pub(super) fn is_still(&self) -> bool {
         let node = &self.node;
         self.is_idle() && node.ops.is_empty() && node.lingering_bytes == 0 && node.repairs.len() == 0
@@ -145,7 +145,7 @@ pub(super) fn reply(effects: &[Effect]) -> Option<Reply> {
     })
 }
 
-/// What goes to peers.
+/// The messages to peers among the effects.
 pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
     let send = |effect: &Effect| match effect {
         Effect::Send { to, message } => Some((*to, message.clone())),
@@ -154,7 +154,7 @@ pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
     effects.iter().filter_map(send).collect()
 }
 
-/// The write job for our own disk, and its version.
+/// The first local write job among the effects, and its version.
 pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     let job = effects.iter().find_map(|effect| match effect {
         Effect::Disk(Job::Write(job)) => Some((job.job, job.version.clone())),
@@ -163,7 +163,7 @@ pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     job.expect("a write job")
 }
 
-/// The read job for our own disk.
+/// The first local read job among the effects.
 pub(super) fn own_read(effects: &[Effect]) -> JobId {
     let job = effects.iter().find_map(|effect| match effect {
         Effect::Disk(Job::Read(job)) => Some(job.job),
@@ -172,16 +172,16 @@ pub(super) fn own_read(effects: &[Effect]) -> JobId {
     job.expect("a read job")
 }
 
-/// The tag of the first question among the effects.
+/// The tag of the first request to a peer among the effects.
 pub(super) fn tag(effects: &[Effect]) -> Tag {
     let tag = sends(effects).into_iter().find_map(|(_, message)| match message {
         Message::Write { tag, .. } | Message::Read { tag, .. } | Message::Forward { tag, .. } => Some(tag),
         _ => None,
     });
-    tag.expect("a question to a peer")
+    tag.expect("a request to a peer")
 }
 
-/// A write as a peer sends it.
+/// A write message from a peer, with tag 77.
 pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
     let (past, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
     let (ordered, table) = (false, TableDigest::default());

@@ -1,4 +1,4 @@
-//! Claims about watches, on three nodes.
+//! Tests of watches, on three nodes.
 
 use super::list::{all, note, write};
 use crate::model::id::NodeId;
@@ -40,7 +40,7 @@ fn polled(town: &mut Town) -> Polled {
     }
 }
 
-/// Reads until there is no more. Returns `reset`, `sort key=value`, or `sort key=` for a delete.
+/// Polls until no changes remain. Returns each event as `reset`, `sort key=value`, or `sort key=` for a delete.
 fn read(town: &mut Town, node: u64, cursor: &mut Cursor) -> Vec<String> {
     let mut heard = Vec::new();
     loop {
@@ -59,7 +59,7 @@ fn read(town: &mut Town, node: u64, cursor: &mut Cursor) -> Vec<String> {
 }
 
 #[test]
-fn a_new_watch_gets_later_writes_and_deletes_through_any_node_and_nothing_twice() {
+fn a_new_watch_gets_each_later_change_once_through_any_node() {
     let (mut town, mut cursor) = (Town::new(&Limits { page_bytes_max: 1, ..Limits::default() }), Cursor::new(false));
     put(&mut town, "old", "1");
     assert!(read(&mut town, 1, &mut cursor).is_empty() && cursor.is_live());
@@ -92,7 +92,7 @@ fn a_poll_waits_for_a_change_of_its_own_keys_or_for_half_its_deadline() {
 }
 
 #[test]
-fn a_watcher_that_fell_out_of_the_change_log_gets_a_replay() {
+fn a_watcher_that_falls_behind_the_change_log_gets_a_replay() {
     let limits = Limits { change_log_bytes_max: 100, page_records_max: 2, ..Limits::default() };
     let (mut town, mut cursor) = (Town::new(&limits), Cursor::new(false));
     read(&mut town, 1, &mut cursor);
@@ -102,7 +102,7 @@ fn a_watcher_that_fell_out_of_the_change_log_gets_a_replay() {
 }
 
 #[test]
-fn a_stale_owner_stores_what_its_replay_shows() {
+fn a_stale_owner_stores_the_versions_that_its_replay_returns() {
     let mut town = Town::new(&Limits::default());
     write(&town, &[1, 2, 3], &note(LWW, "a"), (1, Some("old")));
     write(&town, &[2, 3], &note(LWW, "a"), (2, Some("new")));
