@@ -1,11 +1,11 @@
-//! What a background activity has to do, and when.
+//! Schedules the tasks of a background activity.
 //!
-//! Each activity lists all of it in one function. The node's timer ([`next_wake`]) and the work that is started
-//! ([`next_due`]) follow from the same list, so the node always wakes for what is due.
+//! Each activity lists all its tasks, its agenda, in one function. The node's timer ([`next_wake`]) and the task that
+//! starts next ([`next_due`]) derive from that one list, so the node always wakes when a task is due.
 
 use crate::model::time::MonoUs;
 
-/// Something to do, and from when on.
+/// A task and the earliest time at which it may start.
 #[derive(Debug)]
 pub(crate) struct Due<T> {
     pub(crate) at: MonoUs,

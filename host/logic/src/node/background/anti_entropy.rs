@@ -1,6 +1,7 @@
-//! When this node compares its partitions with their other owners, and what it answers those that compare with it.
+//! Anti-entropy: compares this node's partitions with their other owners, and serves the comparisons that they start.
 //!
-//! The rules of a comparison are in [`crate::replica::sync`]; here are its schedule, its bounds, and its way to peers and disk.
+//! [`crate::replica::sync`] has the protocol of one comparison. This module schedules comparisons, limits their number
+//! and bandwidth, and connects them to peers and the disk.
 
 mod demands;
 mod disputes;
@@ -38,29 +39,29 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// A partition and another owner of it.
 pub(crate) type Pair = (PartitionId, NodeId);
 
-/// How often a comparison on demand that took all its steps is started again.
+/// Maximum number of retries of an on-demand comparison that hit its step limit or failed transiently.
 const ROUNDS_MAX: u8 = 64;
 
-/// Figures of comparisons since the start, for metrics and for whoever asked for a repair.
+/// Anti-entropy statistics since this process started, for metrics and for the progress of `mks repair`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SyncFigures {
-    /// Pairs of (partition, other owner) that somebody asked for and that are not compared yet.
+    /// On-demand comparisons that are queued or running, one for each pair of (partition, other owner).
     pub demanded: u64,
-    /// Comparisons under way.
+    /// Comparisons in progress.
     pub running: u64,
     /// Comparisons that found no difference.
     pub clean: u64,
-    /// Comparisons that mended all differences they saw.
+    /// Comparisons that repaired all differences they found.
     pub mended: u64,
-    /// Comparisons that did not end well: refused, timed out, a link lost. They are made again.
+    /// Comparisons that were refused, timed out or lost their connection. They are retried.
     pub failed: u64,
-    /// Those of them that an operator asked for, or that were due because writes are missing.
+    /// Failed comparisons that an operator had requested, or that were started because an owner missed writes.
     pub given_up: u64,
-    /// Comparisons that found other resolver code on the other side: an operator must look.
+    /// Comparisons that found different resolver plugins on the other owner. An operator must intervene.
     pub plugin_drift: u64,
-    /// Pairs of (partition, other owner) of which the last comparison found that.
+    /// Pairs of (partition, other owner) whose last comparison found different resolver plugins.
     pub drifting: u64,
-    /// Bytes sent and received, about.
+    /// Approximate bytes sent and received.
     pub bytes: u64,
     /// Records sent to other owners.
     pub records_sent: u64,
@@ -68,78 +69,78 @@ pub struct SyncFigures {
     pub records_received: u64,
 }
 
-/// One comparison of this node's own.
+/// A comparison that this node initiated and that is in progress.
 #[derive(Debug)]
 struct Running {
     pair: Pair,
     rest: Rest,
-    /// The partition moves, or shall be sealed.
+    /// Set if a partition move or tombstone GC started the comparison.
     mover: Option<Mover>,
     session: Session,
-    /// Versions of the last answer that were not taken.
+    /// The number of versions in the last response that this node did not store.
     missed: usize,
     waits: Waits,
-    /// When it is given up, if nothing comes.
+    /// When the comparison times out if the disk or the other owner has not responded.
     deadline: MonoUs,
 }
 
-/// What is left of the comparison of a pair after the session of one age.
+/// The state that a comparison carries from one session to the next. Each session covers one [`Age`].
 #[derive(Debug, Default)]
 struct Rest {
     ages: VecDeque<Age>,
-    /// How often it may begin anew, if somebody asked for it.
+    /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
-    /// This node's disk did not take all that earlier ages brought.
+    /// This node's disk rejected some versions that were received in earlier sessions.
     is_refused: bool,
 }
 
-/// Why a partition is compared in all its epochs: that it moves, mostly.
+/// Why a partition is compared over all its epochs in one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mover {
-    /// This node fetches it.
+    /// This node gains the partition and fetches its records.
     In,
-    /// This node hands over what it has of keyspaces of at least so many copies.
+    /// This node hands over its records of the keyspaces with at least this replication factor.
     Out(u8),
-    /// It shall be sealed, up to this closing.
+    /// This node confirms the partition, so that its GC watermark can advance to this closed epoch.
     Seal(Epoch),
 }
 
 /// What a comparison waits for.
 #[derive(Debug)]
 enum Waits {
-    /// The disk's reading, or so many writes.
+    /// This number of local writes, or a local read if zero.
     Disk(usize),
-    /// Bytes that it may send.
+    /// The rate limit, before this request may be sent.
     Budget(SyncAsk),
-    /// The other owner.
+    /// The other owner's response to this request.
     Answer(SyncAsk),
 }
 
-/// See [`AntiEntropy::missing`].
+/// The due time in [`AntiEntropy::missing`] of a pair that is being compared.
 const UNDER_WAY: MonoUs = MonoUs::MAX;
 
-/// The node's part of it.
+/// The anti-entropy state of this node.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
-    /// With the copies that a keyspace needs to be on both.
+    /// The pairs to compare, each with the lowest replication factor at which a keyspace is stored on both owners.
     pairs: BTreeMap<Pair, u8>,
     due: BTreeSet<(MonoUs, Pair)>,
     demands: Demands,
-    /// Where hints were dropped: before all others, from that moment on, once the other owner can be reached. They stay
-    /// until a comparison of theirs has ended well; [`UNDER_WAY`] while one goes on.
+    /// Pairs where an owner missed writes that no hint covers. They are compared first, as soon as the other owner is
+    /// reachable, and stay listed until a comparison succeeds.
     missing: Missing,
     drifting: BTreeSet<Pair>,
     disputes: Disputes,
     running: BTreeMap<Tag, Running>,
     served: BTreeMap<Tag, Served>,
     budget: Budget,
-    /// When a client's write came last.
+    /// When each partition last received a client write.
     wrote: BTreeMap<PartitionId, MonoUs>,
     figures: SyncFigures,
 }
 
 impl Node {
-    /// Figures of comparisons since the start.
+    /// Anti-entropy statistics since this process started.
     #[must_use]
     pub fn sync_figures(&self) -> SyncFigures {
         let under_way = self.anti_entropy.running.values().filter(|running| running.rest.demanded.is_some()).count();
@@ -148,12 +149,13 @@ impl Node {
         SyncFigures { demanded, running, drifting, ..self.anti_entropy.figures }
     }
 
-    /// A client's write came to a partition: its open epoch is not quiet.
+    /// Records a client write to a partition. Periodic comparisons skip its current epoch for `sync_quiet_ms`
+    /// afterwards.
     pub(crate) fn sync_noted(&mut self, now: MonoUs, partition: PartitionId) {
         self.anti_entropy.wrote.insert(partition, now);
     }
 
-    /// The ring or the keyspaces may have changed: who is compared with whom.
+    /// Recomputes the pairs to compare, after the ring or the keyspaces may have changed.
     pub(crate) fn sync_cluster(&mut self, step: &mut Step<'_>) {
         let widest = self.state.widest();
         let mut pairs = BTreeMap::new();
@@ -187,13 +189,13 @@ impl Node {
         self.anti_entropy.pairs = pairs;
     }
 
-    /// A comparison ends with its epoch, and when its partition is sealed further: one that is demanded begins anew,
-    /// others come again.
+    /// Aborts the comparisons whose epoch has ended or whose partition's GC watermark has advanced. On-demand
+    /// comparisons restart at once; the others are rescheduled.
     fn sync_epoch(&mut self, step: &mut Step<'_>) {
         let epoch = self.state.epoch;
         let old = |(tag, running): (&Tag, &Running)| {
             let (range, hands_over) = (running.session.range(), matches!(running.mover, Some(Mover::Out(_))));
-            // What is removed from here must not come back.
+            // A comparison that started before a purge could bring deleted records back.
             let sealed = range.purged != self.state.sealed(range.partition).epoch && !hands_over;
             (range.epoch != epoch || sealed).then_some(*tag)
         };
@@ -213,12 +215,12 @@ impl Node {
         }
     }
 
-    /// Whether a comparison of the pair goes on.
+    /// Whether a comparison of the pair is in progress.
     fn is_compared(&self, pair: Pair) -> bool {
         self.anti_entropy.running.values().any(|running| running.pair == pair)
     }
 
-    /// The pair is due again after about a period.
+    /// Schedules the pair's next periodic comparison one period from now, with jitter.
     fn sync_later(&mut self, step: &Step<'_>, pair: Pair) {
         let period = self.limits.sync_period_ms * 1_000;
         let after = period - period / 8 + self.serial.random_below(period / 4);
@@ -229,7 +231,7 @@ impl Node {
     }
 
     fn sync_start(&mut self, step: &mut Step<'_>, pair: Pair, demanded: Option<u8>) {
-        // It would only hear that the other owner has other code.
+        // Without one of its plugins, this node's comparison would only report plugin drift.
         if demanded.is_none() && self.state.keyspaces.values().any(|keyspace| lacks_code(keyspace, step.resolve)) {
             return self.sync_later(step, pair);
         }
@@ -271,12 +273,13 @@ impl Node {
         self.sync_turn(step, tag, turn);
     }
 
-    /// Compares a partition that moves, or shall be sealed, with an owner, if there is a place for one more comparison.
+    /// Starts to compare all epochs of a partition with one owner, for a move or for tombstone GC. Returns false if the
+    /// comparison can't start yet.
     pub(crate) fn sync_move(&mut self, step: &mut Step<'_>, pair: Pair, mover: Mover) -> bool {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable(pair.0));
         let (copies_min, purged, closed) = match mover {
             Mover::In => (shared, comparable, Epoch(0)),
-            // What it takes from nobody it can't get back either.
+            // A handover receives no records, so it can't bring purged records back.
             Mover::Out(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Mover::Seal(closed) => (shared, comparable, closed),
         };
@@ -288,8 +291,8 @@ impl Node {
         true
     }
 
-    /// Whether one more comparison for a move or a seal may go on. Those leave one place to the usual ones, if there
-    /// are several.
+    /// Whether another comparison for a move or tombstone GC may start. If more than one session is allowed, one stays
+    /// reserved for ordinary anti-entropy.
     pub(crate) fn sync_has_room(&self) -> bool {
         let (running, max) = (&self.anti_entropy.running, self.limits.sync_sessions_max);
         let of_movers = running.values().filter(|running| running.mover.is_some()).count();
@@ -344,7 +347,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Compare(CompareJob { job, work, bytes_max })));
     }
 
-    /// The other owner answered. What nobody waits for (any more) is nothing.
+    /// Handles the other owner's response. Ignores a response that no comparison waits for.
     pub(crate) fn sync_answered(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, answer: SyncAnswer) {
         let Some(running) = self.anti_entropy.running.get_mut(&tag).filter(|running| running.pair.1 == from) else {
             return;
@@ -358,7 +361,7 @@ impl Node {
         self.retag(step, tag, turn);
     }
 
-    /// The next question of the session has a tag of its own, so that a late or doubled answer meets nobody.
+    /// Gives the session a new tag and advances it, so that a late or duplicate response matches no request.
     fn retag(&mut self, step: &mut Step<'_>, tag: Tag, turn: Turn) {
         let next = self.tag();
         if let Some(running) = self.anti_entropy.running.remove(&tag) {
@@ -367,7 +370,7 @@ impl Node {
         self.sync_turn(step, next, turn);
     }
 
-    /// The disk has read.
+    /// Handles the result of a disk read for a comparison that this node initiated or serves.
     pub(crate) fn compared(&mut self, step: &mut Step<'_>, tag: Tag, found: Found) {
         if self.anti_entropy.served.contains_key(&tag) {
             self.serve_found(step, tag, found);
@@ -377,7 +380,7 @@ impl Node {
         }
     }
 
-    /// The disk has merged one version of a record that a comparison brought.
+    /// Handles the result of storing one version that a comparison received.
     pub(crate) fn sync_written(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         if self.anti_entropy.served.contains_key(&tag) {
             self.serve_written(step, tag, outcome);
@@ -393,7 +396,8 @@ impl Node {
         }
     }
 
-    /// Hands records to the disk: how many jobs that makes, and how many versions were left out that may not be here.
+    /// Submits received records to the writer thread. Returns the number of write jobs, and the number of versions
+    /// skipped because this node may not store them.
     fn sync_absorb(
         &mut self,
         step: &mut Step<'_>,
@@ -410,12 +414,13 @@ impl Node {
                 left_out += record.versions().len();
                 continue;
             };
-            // The resolvers of each release were checked with it.
+            // Only installed plugins are checked for disputes: built-in resolvers are tested with each release.
             if policy.role.settles() && self.state.plugins.contains_key(&policy.resolver) {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
             }
-            // Whoever fetches a partition says so to everybody, and whoever hands it over removes it.
+            // The write must be durable: after a move the receiver reports that it has the partition, and the sender
+            // deletes it.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
             let replaces = self.scrub.distrusts(place);
             let (versions, past) = record.into_parts();
@@ -428,7 +433,8 @@ impl Node {
             for version in taken {
                 let (key, dot) = (key.clone(), version.dot);
                 let plain = WriteAsked::plain(key, version, Context::default(), false, durability);
-                // The past comes when all of them are here: what they took the place of must not go before.
+                // Only the last write carries the superseded dots: old versions must stay until all their replacements
+                // are stored.
                 let asked = if beside.len() + 1 == all && !past.is_empty() {
                     WriteAsked { replaces, past: past.clone(), beside: beside.clone(), ..plain }
                 } else {
@@ -467,7 +473,7 @@ impl Node {
         }
         running.rest.is_refused |= !running.session.is_taken();
         let is_whole = running.rest.demanded.is_some() && running.rest.ages.is_empty();
-        // A disk that did not take everything is not to be trusted yet: it is compared again.
+        // If the disk rejected some versions, scrub keeps distrusting the partition and has it compared again.
         if matches!(end, End::Clean | End::Mended) && is_whole && !running.rest.is_refused {
             let (partition, owner) = running.pair;
             self.scrub_compared(step, partition, owner);
@@ -488,11 +494,11 @@ impl Node {
         }
     }
 
-    /// No answer came, or the link is lost.
+    /// Ends a comparison that timed out or lost its connection.
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, rest, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match rest.demanded {
-            // Each time takes longer than one that was refused.
+            // A timeout takes longer than a refusal, so it uses up more retries.
             Some(rounds @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, rounds / 4),
             Some(0) => self.anti_entropy.figures.given_up += 1,
             None => {}
@@ -519,11 +525,11 @@ impl Node {
         }
     }
 
-    /// Hash of the code that settles the keyspaces of at least so many copies, as far as it is here: without it we are
-    /// like nobody else.
+    /// Hashes the resolvers of all keyspaces with a replication factor of at least `copies_min`. If this node lacks one
+    /// of the plugins, the hash includes the node id and so matches no other node's.
     ///
-    /// All of them, and not only those that have data in the partition: both owners are in the same epoch, so their
-    /// definitions are the same ones, and no count of records per keyspace is needed.
+    /// Keyspaces without data in the partition count too. Both owners are in the same epoch and have the same
+    /// definitions, so no record count for each keyspace is needed.
     fn code(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
@@ -534,15 +540,16 @@ impl Node {
         })
     }
 
-    /// Copies that a keyspace needs to lie on us and on `peer`; `None` when one of us is no owner.
+    /// The lowest replication factor at which both this node and `peer` own the partition; `None` if either is no
+    /// owner.
     fn copies_shared_with(&self, partition: PartitionId, peer: NodeId) -> Option<u8> {
         let copies = |node| self.state.copies_at(node, partition);
         Some(copies(self.me)?.max(copies(peer)?))
     }
 }
 
-/// Whether a keyspace is settled by code that is not here. Data types change no record by themselves, and neither do
-/// resolvers that merge for readers.
+/// Whether this node lacks the plugin that resolves a keyspace's conflicts on write. Data types and resolvers that
+/// merge on read don't count, as they never change a stored record by themselves.
 fn lacks_code(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.settles() && resolver != ResolverHash::NOBODY && !resolve.has(resolver)

@@ -1,4 +1,4 @@
-//! What a background activity of this node knows of the rest of it.
+//! Gives a background activity access to the state of this node.
 
 use crate::cluster::State;
 use crate::model::id::{NodeId, PartitionId};
@@ -8,7 +8,8 @@ use crate::node::Peer;
 use crate::node::serial::Serial;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// An activity changes nothing of the node but the counter: it answers with actions, which the node carries out.
+/// The node state that a background activity may read. The activity changes only the counter `serial`; for all other
+/// effects it returns actions that the node executes.
 #[derive(Debug)]
 pub(crate) struct NodeContext<'a> {
     pub(crate) now: Now,
@@ -25,7 +26,7 @@ impl NodeContext<'_> {
         self.peers.get(&node).is_some_and(|peer| peer.linked)
     }
 
-    /// The other owners of a partition, without those that were declared dead. None if this node is no owner.
+    /// The other owners of a partition, except those declared dead. Empty if this node is not an owner.
     pub(crate) fn other_owners(&self, partition: PartitionId) -> BTreeSet<NodeId> {
         let owners = self.state.all_owners(partition, self.state.widest());
         if !owners.contains(&self.me) {

@@ -1,6 +1,7 @@
-//! Partitions that move to and from this node. The node fetches a partition before it becomes an owner. It hands over
-//! and drops a partition after it stops being an owner. It reports both to the epoch log.
-//! `docs/design/membership.md` explains why no write is lost.
+//! Moves partitions to and from this node (rebalancing).
+//!
+//! The node fetches a partition before it becomes an owner. It hands over and drops a partition after it stops being an
+//! owner. It reports both to the epoch log. `docs/design/membership.md` explains why no write is lost.
 
 mod leave;
 mod sweep;
@@ -22,11 +23,11 @@ use alloc::vec::Vec;
 use leave::Kept;
 use sweep::Sweep;
 
-/// How far one partition is.
+/// The progress of one partition's move.
 #[derive(Debug)]
 struct Progress {
     phase: Phase,
-    /// When to go on.
+    /// When the next step may start.
     at: MonoUs,
     records: u64,
     bytes: u64,
@@ -43,23 +44,23 @@ impl Progress {
 #[derive(Debug)]
 struct In {
     progress: Progress,
-    /// Old owners that it was compared with, in this change.
+    /// The old owners that this node has compared the partition with during the current change.
     compared: BTreeSet<NodeId>,
 }
 
-/// A partition of which this node has records that it does not own.
+/// A partition in which this node stores records that it does not own.
 #[derive(Debug)]
 struct Out {
     progress: Progress,
-    /// Of keyspaces of so many copies, and who was given all that is here of them.
+    /// For each replication factor: the owners that have received all local records of such keyspaces.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
-    /// Writes that were taken as an owner are among the jobs up to this one.
+    /// The handover waits for all jobs up to this one, as they may include writes that this node accepted as an owner.
     since: JobId,
-    /// What others hold stays until then.
+    /// The records stay on disk until this time, although they were handed over.
     kept_until: Option<MonoUs>,
-    /// Once it is dropped: only some keyspaces; `None`: all of it.
+    /// The keyspaces that the drop is limited to; `None`: the whole partition.
     only: Option<Narrow>,
-    /// The jobs up to this one were given out before it was dropped.
+    /// The last job that was submitted before the drop started.
     begun: JobId,
 }
 
@@ -70,7 +71,7 @@ impl Out {
     }
 }
 
-/// Whether this node knows which partitions it has records of.
+/// The state of the survey: the disk job that lists the partitions in which this node stores records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Survey {
     Due(MonoUs),
@@ -78,7 +79,7 @@ enum Survey {
     Known,
 }
 
-/// What a job was for.
+/// The purpose of a disk job.
 #[derive(Clone, Copy, Debug)]
 enum For {
     Survey,
@@ -86,41 +87,41 @@ enum For {
         change: u64,
         partition: PartitionId,
     },
-    /// That this node is in that epoch.
+    /// A flush that makes it durable that this node has reached this epoch.
     Epoch(Epoch),
     Drop(PartitionId),
     Room,
     Sweep,
 }
 
-/// The node's part of it.
+/// The state of this node's partition moves.
 #[derive(Debug)]
 pub(crate) struct Moves {
-    /// The change that is under way; zero: none.
+    /// The id of the ring change in progress; zero: none.
     change: u64,
-    /// See [`crate::cluster::Change::closing`].
+    /// The epoch in which the current change entered its closing step: [`crate::cluster::Change::closing`].
     closing: Option<Epoch>,
     /// The epoch of the latest drop of a keyspace that this node has yet to report as applied.
     unreported_drop: Option<Epoch>,
-    /// A power cut does not bring this node back to before this epoch: only then others may count on its being there.
+    /// The latest epoch that this node has flushed. The node reports only epochs that a power cut can't undo.
     durable: Epoch,
     flushing: bool,
-    /// Writes that were taken before it began (or ended) are among the jobs up to this one.
+    /// The last job submitted before the latest change began or ended. No later job is a write accepted before that.
     before: JobId,
-    /// Partitions that this node holds in any table in force, with the least copies that it takes.
+    /// This node's partitions in the current or next ring, each with the lowest replication factor that makes it an
+    /// owner.
     mine: BTreeMap<PartitionId, u8>,
-    /// Owners of each keyspace, the most in any table in force.
+    /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
     ins: BTreeMap<PartitionId, In>,
     outs: BTreeMap<PartitionId, Out>,
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// Writes that were taken before something was lost are among the jobs up to this one: what they leave is seen by a
-    /// survey after them only.
+    /// The last job submitted before this node last lost ownership of data. The survey waits for it, to see all writes.
     lost: JobId,
     jobs: BTreeMap<JobId, For>,
-    /// When the epoch log may be asked again.
+    /// The earliest time for the next proposal to the epoch log.
     ask_at: MonoUs,
 }
 
@@ -148,14 +149,14 @@ impl Default for Moves {
 }
 
 impl Moves {
-    /// Partitions that this node holds in any table in force.
+    /// The partitions that this node owns in the current or the next ring.
     pub(crate) fn holds(&self) -> Vec<PartitionId> {
         self.mine.keys().copied().collect()
     }
 }
 
 impl Node {
-    /// Partitions on their way in and out of this node.
+    /// The partitions that are moving to or from this node.
     #[must_use]
     pub fn moves(&self) -> Vec<Moving> {
         let show = |partition, way, progress: &Progress, compared: usize, needed: usize| {
@@ -168,7 +169,7 @@ impl Node {
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
-            // The group that lacks most.
+            // Report the group that needs the most further comparisons.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, Way::In, &one.progress, worst.0, worst.1)
         });
@@ -188,13 +189,13 @@ impl Node {
         ins.chain(outs).chain(kept).collect()
     }
 
-    /// Whether all writes are done that this node had taken before the change under way began.
+    /// Whether all writes have finished that this node accepted before the current change began.
     pub(crate) fn is_drained(&self) -> bool {
         self.jobs.oldest().is_none_or(|job| job > self.moves.before)
     }
 
-    /// Old owners that a partition is fetched from: for each number of copies, and how many of them it takes so that
-    /// every set that acknowledged a write is met.
+    /// The old owners to fetch a partition from, in one group for each replication factor. Each group comes with the
+    /// number of owners needed to intersect every write quorum.
     fn sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
@@ -207,21 +208,21 @@ impl Node {
             let old = self.state.owners(partition, n);
             let others = old.iter().copied().filter(|owner| *owner != self.me);
             let owners: Vec<NodeId> = others.filter(|owner| self.state.has_living(*owner)).collect();
-            // It may be one of them, in a change of the number of copies.
+            // This node may be an old owner itself, if the replication factor changes.
             let needed = usize::from(n + 1 - w) - usize::from(old.contains(&self.me));
             (owners.clone(), needed.min(owners.len()))
         };
         least.into_iter().map(group).collect()
     }
 
-    /// Owners of keyspaces of so many copies, and how many of them must have what is here before it is dropped.
+    /// The partition's owners at replication factor `copies`, and how many must have the local records before the drop.
     fn heirs(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let of_so_many = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = of_so_many.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
         (self.state.owners(partition, copies).to_vec(), usize::from(w.unwrap_or(0)))
     }
 
-    /// The epoch log moved on.
+    /// Updates the incoming and outgoing partitions after the cluster state has changed.
     pub(crate) fn moves_cluster(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         let change = self.state.change.as_ref().map_or(0, |change| change.id);
@@ -253,7 +254,7 @@ impl Node {
         }
         self.moves.mine = mine;
         self.recopied(now);
-        // What is gained again stays.
+        // Keep the records that this node owns again, unless their drop has started.
         let Moves { mine, outs, kept, .. } = &mut self.moves;
         let is_left = |partition: &PartitionId, out: &mut Out| {
             if out.progress.phase == Phase::Dropping {
@@ -268,8 +269,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Where keyspaces have another number of copies now, others own what is here of them: who has it, and who needs
-    /// it, is looked at anew. What is being removed was handed over: see [`Narrow`].
+    /// Restarts the survey and the handovers if a keyspace's replication factor has changed, and with it the owners.
+    /// Running drops continue: [`Narrow`] limits them to keyspaces that were handed over.
     fn recopied(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -283,7 +284,7 @@ impl Node {
         moves.copies = copies;
     }
 
-    /// When [`Self::moves_tick`] has something to do.
+    /// When [`Self::moves_tick`] must run next.
     pub(crate) fn moves_wake(&self) -> Option<MonoUs> {
         if !self.state.members.contains_key(&self.me) {
             return None;
@@ -299,7 +300,7 @@ impl Node {
         survey.into_iter().chain(ask).chain(next).chain(moves.kept.wake()).chain(moves.sweep.wake()).min()
     }
 
-    /// Starts what is due.
+    /// Starts the surveys, reports, fetches, handovers and drops that are due.
     pub(crate) fn moves_tick(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.state.members.contains_key(&self.me) || self.state.ring.is_none() {
@@ -340,7 +341,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// The epoch that must survive a power cut before this node may report it: that of a closing, or of a drop.
+    /// The epoch that this node must flush before reporting it: that of a change's closing or of a keyspace drop.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -357,7 +358,7 @@ impl Node {
         }
     }
 
-    /// What the epoch log should hear from this node.
+    /// The entries that this node has to propose to the epoch log.
     fn entries_due(&self) -> impl Iterator<Item = Entry> + use<> {
         let drop = self.moves.unreported_drop.filter(|epoch| *epoch <= self.moves.durable);
         let drops = drop.map(|epoch| Entry::DropsApplied { node: self.me, epoch });
@@ -377,12 +378,13 @@ impl Node {
             return (!partitions.is_empty()).then_some(Entry::Hold { change: change.id, node: me, partitions });
         }
         let leaves = self.is_going() && moves.has_given();
-        // What it keeps for others is theirs before it goes; for those that are away, only what was acknowledged.
+        // A leaving node delivers its hints first. For an unreachable owner, only hints that counted in a quorum block
+        // it.
         let owes = self.hints().any(|(owner, owed)| owed.counted > 0 || self.is_linked(owner));
         (leaves && !owes).then_some(Entry::Left { node: me })
     }
 
-    /// Compares a partition that this node gains with the next of its old owners, or makes what it has durable.
+    /// Compares an incoming partition with the next old owner. After enough comparisons, flushes the fetched records.
     fn fetch(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let Some(one) = self.moves.ins.get(&partition).filter(|_| !self.moves.drops(partition, 0)) else {
@@ -401,18 +403,18 @@ impl Node {
             self.move_job(step, For::Flush { change: self.moves.change, partition }, MoveWork::Flush);
             return;
         }
-        // One that failed comes last next time: those that are needed may be several, and others do as well.
+        // Rotate the candidates, so that one failing owner does not block the fetch: any of them will do.
         let turn = self.serial.last() as usize % missing.len();
         missing.rotate_left(turn);
         self.compare_with(step, partition, missing, Mover::In);
     }
 
-    /// Hands what is here of a partition to the next of its owners; when they hold it, it is kept for a while.
+    /// Sends an outgoing partition to the next owner. Once enough owners have it, its retention period starts.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();
         if first_job.is_some_and(|job| job <= one.since) {
-            // Something that this node took as an owner is on its way to the disk.
+            // A write that this node accepted as an owner may not be on disk yet.
             self.put_off(step.now.mono_us, partition, Way::Out, None);
             return;
         }
@@ -437,11 +439,11 @@ impl Node {
         };
         self.advance(way, partition, Phase::Comparing(node));
         if let Some(progress) = self.progress(way, partition) {
-            // It does not wait for that any more.
+            // An owner is reachable, so an earlier `Unreachable` error is out of date.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
         if !self.sync_move(step, (partition, node), mover) {
-            // That pair is compared in its turn just now.
+            // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
             self.advance(way, partition, Phase::Waiting);
             self.put_off(now, partition, way, None);
         }
@@ -460,7 +462,7 @@ impl Node {
         }
     }
 
-    /// Not now. Without an error: soon.
+    /// Retries a partition's move later: after `move_retry_ms` if there is an error, otherwise sooner.
     fn put_off(&mut self, now: MonoUs, partition: PartitionId, way: Way, error: Option<MoveError>) {
         let pause = self.limits.move_retry_ms * 1_000 / if error.is_some() { 1 } else { SOON };
         if let Some(progress) = self.progress(way, partition) {
@@ -470,7 +472,7 @@ impl Node {
         }
     }
 
-    /// A comparison of a partition that moves has ended; without an end it was lost, or its epoch is over.
+    /// Handles the end of a move's comparison. `end` is `None` after a timeout, a lost connection or an epoch change.
     pub(crate) fn move_compared(
         &mut self,
         step: &Step<'_>,
@@ -481,7 +483,7 @@ impl Node {
     ) {
         let now = step.now.mono_us;
         let way = if mover == Mover::In { Way::In } else { Way::Out };
-        // It may be one of a change that is over.
+        // The comparison may belong to a change that has ended.
         let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
             return;
         };
@@ -496,7 +498,7 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // Whoever holds keyspaces of fewer copies holds those of more.
+                    // An owner at one replication factor is also an owner at every higher one.
                     Mover::Out(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
@@ -520,13 +522,13 @@ impl Node {
         }
     }
 
-    /// The disk has done it.
+    /// Handles the outcome of a move's disk job.
     pub(crate) fn moved(&mut self, step: &mut Step<'_>, job: JobId, outcome: MoveOutcome) {
         let Some(whose) = self.moves.jobs.remove(&job) else { return };
         let now = step.now.mono_us;
         match (whose, outcome) {
             (For::Survey, MoveOutcome::Surveyed(held)) => {
-                // What came after it was asked is looked at once more.
+                // If another survey became due while this one ran, it stays due.
                 if self.moves.survey == Survey::Asked {
                     self.moves.survey = Survey::Known;
                 }

@@ -1,7 +1,8 @@
-//! When this node reads its own disk to find damaged records, and how it replaces them: the schedule, the bounds, and
-//! the questions to the other owners. [`crate::replica::scrub`] has the rules by which the disk does its part.
+//! Scrub: scans this node's disk for corrupt records, and restores them from the other owners.
 //!
-//! The [`Scrubber`] decides, `schedule` says what is done when, and `actions` is how the node does it.
+//! This module has the schedule, the limits and the requests to the other owners. [`crate::replica::scrub`] has the
+//! disk's part. The [`Scrubber`] makes the decisions, `schedule` orders its tasks, and `actions` executes them on the
+//! node.
 
 mod fetch;
 mod actions;
@@ -25,61 +26,61 @@ use crate::replica::scrub::SUSPECTS_MAX;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// Damaged records that wait to be fetched from the other owners. The next pass finds the rest.
+/// Maximum number of damaged records that wait to be fetched from the other owners. The next pass finds the rest.
 const DAMAGED_KEPT: usize = 1_024;
-/// What a look at the disk costs at least, bytes: it has to find its place.
+/// The minimum bytes that a scan is charged against the rate limit, to account for its seek.
 const LOOK_BYTES_MIN: usize = 4 << 10;
 
-/// Figures of scrubbing since the start, for metrics and for operators.
+/// Scrub statistics since this process started, for metrics and operators.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubFigures {
-    /// Passes that ended. A pass reads all records of this node once.
+    /// Completed passes. A pass reads all records of this node once.
     pub passes: u64,
-    /// Partitions of this node that the present pass has read.
+    /// Partitions that the current pass has read.
     pub partitions_done: u64,
-    /// Partitions of this node.
+    /// Partitions that this node owns.
     pub partitions: u64,
-    /// Partitions that an operator asked for and that are not read yet.
+    /// Partitions that an operator requested and that are not scanned yet.
     pub demanded: u64,
     /// Records read.
     pub records: u64,
-    /// Their bytes.
+    /// Bytes read.
     pub bytes: u64,
     /// Records that were found damaged, each once.
     pub damaged: u64,
-    /// Buckets whose records were not those that were written, although each of them can be read.
+    /// Buckets whose records pass their checksums but don't match the digests of what was written.
     pub altered: u64,
     /// Buckets that the engine could not read.
     pub unreadable: u64,
-    /// Damaged records that were replaced by what the other owners hold.
+    /// Damaged records that were restored from the other owners.
     pub mended: u64,
-    /// Damaged records that are not served again yet. They wait for the other owners to answer, or for writes to end
-    /// that those had not received.
+    /// Damaged records that are not served again yet. They wait for the other owners to respond, or for writes in
+    /// flight to those owners to end.
     pub waiting: u64,
 }
 
-/// What the node does for the scrubber.
+/// A step that the node executes for the scrubber.
 #[derive(Debug)]
 enum Action {
-    /// Gives a job to the disk.
+    /// Submits a disk job.
     Disk(ScrubJob),
-    /// Asks these owners what they hold of a damaged record.
+    /// Requests these owners' copies of a damaged record.
     Fetch { tag: Tag, owners: BTreeSet<NodeId>, key: Key },
-    /// Compares a partition with each of its other owners as soon as that one can be reached.
+    /// Compares a partition with each other owner, as soon as that owner is reachable.
     Compare(PartitionId),
-    /// Compares it likewise, and starts comparisons again that are under way: they may have passed the damaged records
-    /// already.
+    /// Compares a partition with each other owner, and restarts its running comparisons. Those may already have passed
+    /// the damaged records.
     CompareAgain(PartitionId),
-    /// Removes what is here of a partition, of keyspaces with so many copies, because other nodes own it. The digests
-    /// leave out damaged records, so that no survey finds them.
+    /// Hands over and deletes a partition's records in keyspaces with this replication factor, which this node does not
+    /// own. The digests omit damaged records, so the survey for unowned partitions can't find them.
     Leave { partition: PartitionId, copies: u8 },
 }
 
-/// One reading of all records of this node.
+/// One scan of all records of this node.
 #[derive(Clone, Copy, Debug)]
 struct Pass {
     next: Place,
-    /// Partitions that are not read to their end.
+    /// Partitions that are not completely scanned yet.
     partitions_left: usize,
 }
 
@@ -87,18 +88,18 @@ struct Pass {
 #[derive(Debug)]
 struct Damaged {
     key: Key,
-    /// When the other owners are asked what they hold of it.
+    /// When to request the record from the other owners.
     fetch_at: MonoUs,
 }
 
-/// A partition with records that are not those that were written. Until it was compared with all other owners, their
-/// records replace those of this node that have the same dot.
+/// A partition whose records may differ from what was written. Until it has been compared with all other owners, their
+/// versions replace local versions with the same dot.
 #[derive(Debug)]
 struct Distrust {
     buckets: BTreeSet<u16>,
-    /// Owners that it was not compared with yet.
+    /// Owners with which the partition has not been compared yet.
     owners_left: BTreeSet<NodeId>,
-    /// When these are compared with again.
+    /// When to retry the comparisons with `owners_left`.
     retry_at: MonoUs,
 }
 
@@ -107,50 +108,51 @@ struct Distrust {
 #[derive(Debug)]
 struct Repaired {
     key: Key,
-    /// When the last such write has ended; [`MonoUs::MAX`] until this node knows its partitions.
+    /// When all writes that were in flight at the restore have ended; [`MonoUs::MAX`] until this node knows its
+    /// partitions.
     writes_end: MonoUs,
-    /// Its partition is being compared with the other owners.
+    /// The final comparison of the record's partition with the other owners has started.
     is_compared: bool,
 }
 
-/// Finds damaged records on this node's disk, and replaces them.
+/// Finds damaged records on this node's disk, and restores them.
 #[derive(Debug, Default)]
 pub(crate) struct Scrubber {
-    /// Partitions of this node.
     owned: BTreeSet<PartitionId>,
     pass: Option<Pass>,
     next_pass: MonoUs,
-    /// The last partition of the previous pass: the next pass begins after it. A process that starts draws it at
-    /// random, so that a node that restarts often reads all partitions too.
+    /// The last partition of the previous pass; the next pass starts after it. It is random after a start, so that a
+    /// node that restarts often still scans all partitions.
     last_read: PartitionId,
-    /// Partitions that an operator asked for, each with the bucket that is read next. The pass waits for them.
+    /// Partitions that an operator requested, each with the next bucket to scan. They take priority over the pass.
     requested: VecDeque<Place>,
-    /// What an operator asked for has not ended yet.
+    /// A scrub that an operator requested is in progress.
     operator_waits: bool,
-    /// Buckets that seemed damaged when they were read while writes went on.
+    /// Buckets that looked damaged in a scan. A concurrent write may be the cause, so each needs a check.
     suspects: VecDeque<Place>,
-    /// What the disk does now.
+    /// Disk jobs in progress.
     jobs: BTreeMap<JobId, ScrubWork>,
     budget: Budget,
     damaged: VecDeque<Damaged>,
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
     repaired: VecDeque<Repaired>,
-    /// Repaired records that lack nothing, which the disk has not been told yet.
+    /// Restored records that are known to lack no write, but that the store still lists as unverified.
     complete: Vec<Key>,
     faults: Faults,
     figures: ScrubFigures,
 }
 
-/// Questions of the rest of the node.
+/// Queries for the rest of the node.
 impl Scrubber {
-    /// For a process that starts, with the records that [`crate::replica::scrub::unsure`] found on its disk.
+    /// Creates the scrubber of a new process from the restored records that [`crate::replica::scrub::unsure`] found on
+    /// disk.
     pub(crate) fn new(repaired: Vec<Key>) -> Self {
         let repaired = repaired.into_iter().map(|key| Repaired { key, writes_end: MonoUs::MAX, is_compared: false });
         Self { repaired: repaired.collect(), ..Self::default() }
     }
 
-    /// Whether records of this bucket may be others than those that were written.
+    /// Whether the records of this bucket may differ from what was written.
     pub(crate) fn distrusts(&self, place: Place) -> bool {
         self.distrusted.get(&place.partition).is_some_and(|distrust| distrust.buckets.contains(&place.bucket))
     }
@@ -160,7 +162,7 @@ impl Scrubber {
         self.repaired.iter().any(|repaired| repaired.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// The same of any record of which `is_there` is true.
+    /// Whether any record whose key matches `is_there` may lack a write that this node had acknowledged.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.repaired.iter().any(|repaired| is_there(&repaired.key)) || self.is_replacing(is_there)
     }
@@ -192,13 +194,13 @@ impl Scrubber {
 
 /// Events that the node reports.
 impl Scrubber {
-    /// The ring or the keyspaces may have changed, and with them the partitions of this node.
+    /// Recomputes the partitions that this node owns, after the ring or the keyspaces may have changed.
     fn cluster_changed(&mut self, node: &mut NodeContext<'_>) {
         let (state, now) = (node.state, node.now.mono_us);
         let widest = state.widest();
         let owned: BTreeSet<_> = state.partitions().filter(|p| state.holds(node.me, *p, widest)).collect();
         for (partition, distrust) in &mut self.distrusted {
-            // A comparison with a node that left or died never ends. It starts again with the owners that remain.
+            // A comparison with a node that left or died never ends, so start again with the remaining owners.
             let can_answer = |owner: &NodeId| state.holds(*owner, *partition, widest) && state.has_living(*owner);
             if !distrust.owners_left.iter().all(can_answer) {
                 distrust.owners_left.clear();
@@ -221,13 +223,13 @@ impl Scrubber {
         self.distrusted.retain(|partition, _| owned.contains(partition));
         let stays = |repaired: &Repaired| owned.contains(&repaired.key.place(state.partition_bits).partition);
         let gone = self.repaired.iter().filter(|repaired| !stays(repaired));
-        // If such a partition comes back, it is compared with its owners before this node serves it.
+        // If this node regains such a partition, it fetches it from the owners before it serves it.
         self.complete.extend(gone.map(|repaired| repaired.key.clone()));
         self.repaired.retain(stays);
         self.owned = owned;
     }
 
-    /// An operator wants this partition read now; `None`: all partitions of this node.
+    /// Queues an operator's scrub of one partition, or of all partitions of this node if `None`.
     fn request(&mut self, partition: Option<PartitionId>) {
         for owned in &self.owned {
             let is_wanted = partition.is_none_or(|wanted| wanted == *owned);
@@ -245,7 +247,7 @@ impl Scrubber {
         }
     }
 
-    /// The disk has ended a job.
+    /// Handles the outcome of a disk job.
     fn job_ended(&mut self, node: &NodeContext<'_>, job: JobId, outcome: ScrubOutcome) -> Option<Action> {
         match (self.jobs.remove(&job)?, outcome) {
             (ScrubWork::Look { partition, bucket }, outcome) => {
@@ -267,7 +269,7 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // If the disk could not remember that these records are complete, they are compared again after a restart.
+            // If the store failed to mark restored records as complete, they are compared again after a restart.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }
@@ -280,7 +282,7 @@ impl Scrubber {
                 let next = Some(bucket + 1).filter(|next| u32::from(*next) < BUCKETS);
                 self.looked(node, place, &Looked { next, ..Looked::default() });
             }
-            // The disk has other trouble: what an operator asked for ends here, and the pass goes on later.
+            // On any other disk error, cancel the operator's request and delay the pass.
             _ => {
                 self.requested.clear();
                 self.spend(node, LOOK_BYTES_MIN << 8);
@@ -309,7 +311,8 @@ impl Scrubber {
         }
     }
 
-    /// The pass after its partition was read up to `next_bucket`, or to the end; `None`: the pass has ended.
+    /// Advances the pass to `next_bucket`, or to the next partition if there is none. Returns `None` at the end of the
+    /// pass.
     fn pass_after(&self, pass: Pass, next_bucket: Option<u16>) -> Option<Pass> {
         if let Some(bucket) = next_bucket {
             return Some(Pass { next: Place { bucket, ..pass.next }, ..pass });
@@ -319,7 +322,7 @@ impl Scrubber {
         Some(Pass { next: Place { partition, bucket: 0 }, partitions_left })
     }
 
-    /// The partition of this node that follows; after the last one comes the first.
+    /// The next partition that this node owns, wrapping around after the last.
     fn partition_after(&self, partition: PartitionId) -> Option<PartitionId> {
         let later = (core::ops::Bound::Excluded(partition), core::ops::Bound::Unbounded);
         self.owned.range(later).next().or_else(|| self.owned.first()).copied()
@@ -339,7 +342,7 @@ impl Scrubber {
         checked.differed.then(|| self.distrust(node, place))
     }
 
-    /// The disk replaced a damaged record by what the other owners hold.
+    /// Records that a damaged record was replaced on disk with the other owners' versions.
     fn replaced(&mut self, node: &NodeContext<'_>, key: Key) {
         self.figures.mended += 1;
         let hash = key_hash(&key.engine_key(node.state.partition_bits));
@@ -348,7 +351,7 @@ impl Scrubber {
         self.repaired.push_back(Repaired { key, writes_end, is_compared: false });
     }
 
-    /// A partition was compared with another owner in all its epochs.
+    /// Records that all epochs of a partition were compared with another owner.
     fn compared(&mut self, node: &NodeContext<'_>, partition: PartitionId, owner: NodeId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.owners_left.remove(&owner);
@@ -360,9 +363,10 @@ impl Scrubber {
     }
 }
 
-/// Changes of state that several events and tasks share.
+/// State changes that several events and tasks share.
 impl Scrubber {
-    /// Compares the partition of this bucket with all other owners, and takes their records until that has ended.
+    /// Starts to compare the bucket's partition with all other owners. Until that ends, their versions replace this
+    /// node's in the bucket.
     fn distrust(&mut self, node: &NodeContext<'_>, place: Place) -> Action {
         let new = || Distrust { buckets: BTreeSet::new(), owners_left: BTreeSet::new(), retry_at: node.now.mono_us };
         let distrust = self.distrusted.entry(place.partition).or_insert_with(new);
@@ -372,7 +376,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Notes that a distrusted partition is compared now: with the owners that are left, or with all if none is left.
+    /// Records the start of a distrusted partition's comparisons: with the remaining owners, or with all if none
+    /// remain.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
@@ -385,7 +390,8 @@ impl Scrubber {
         }
     }
 
-    /// The partition was compared with all other owners, so its repaired records lack nothing.
+    /// Trusts a partition again after it was compared with all other owners. Its restored records whose final
+    /// comparison had started are then complete.
     fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         self.distrusted.remove(&partition);
         let bits = node.state.partition_bits;
@@ -400,14 +406,14 @@ impl Scrubber {
         }
     }
 
-    /// Whether this record is on its way to being replaced.
+    /// Whether this record is already queued for restoring, or being restored.
     fn is_known_damaged(&self, key: &Key) -> bool {
         self.damaged.iter().any(|damaged| damaged.key == *key)
             || self.fetches.values().any(|fetch| fetch.key == *key)
             || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether the disk is replacing such a record.
+    /// Whether a disk job is restoring a record whose key `matches`.
     fn is_replacing(&self, matches: impl Fn(&Key) -> bool) -> bool {
         self.jobs.values().any(|work| matches!(work, ScrubWork::Mend { key, .. } if matches(key)))
     }

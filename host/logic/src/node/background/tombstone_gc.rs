@@ -1,6 +1,11 @@
-//! What this node does so that tombstones can go: it says that it is drained of an epoch, refuses late copies of what
-//! is closed, compares its partitions with their other owners so that they can be sealed, and removes what seals cover.
-//! Why nothing comes back: `docs/design/tombstones.md`; what its disk does for it: [`crate::replica::purge`].
+//! Tombstone GC: removes tombstones once no older version of their keys can reach any owner.
+//!
+//! This node reports the epochs that it is drained of, and refuses late copies of writes of closed epochs. It compares
+//! its partitions with their other owners, so that their GC watermarks can advance. It then purges the tombstones that
+//! a watermark covers.
+//!
+//! `docs/design/tombstones.md` explains why deleted data can't come back. [`crate::replica::purge`] has the disk's
+//! part.
 
 mod confirm;
 #[cfg(test)]
@@ -19,43 +24,42 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use confirm::Confirming;
 
-/// See [`TombstoneGc::purge_at`].
+/// The value of [`TombstoneGc::purge_at`] while a purge job runs.
 const UNDER_WAY: MonoUs = MonoUs::MAX;
-/// Epochs whose beginning is remembered.
+/// The number of recent epochs for which this node remembers its clock on entering them.
 const ENTERED_KEPT: usize = 4;
 
-/// Why a node does not say that it is drained of the epoch before the previous one.
+/// Why a node is not yet listed as drained of the epoch before the previous one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undrained {
-    /// It is not to seal anything: see [`crate::model::limits::Limits::seals`].
+    /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// It can speak of none: as this process it began two epochs ago at most.
+    /// The process was admitted after the epoch, so it does not know the timestamps of the node's writes in it.
     Young,
-    /// It coordinates writes of that epoch, or of one before.
+    /// The node still coordinates writes of the epoch or an earlier one.
     Writes,
-    /// It keeps such a write for that owner.
+    /// The node keeps a hint of the epoch or an earlier one for this owner.
     Hints(NodeId),
-    /// Its store failed.
+    /// The node's store failed.
     Store,
-    /// It has said so, or is about to.
+    /// The node has proposed `Drained`, or is about to. The epoch log has not applied the entry yet.
     Said,
 }
 
-/// How far a node is with seals, for status pages and metrics.
+/// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sealing {
-    /// The epoch that it should be drained of next, and why it does not say so; `None`: it is drained of all that it
-    /// can be.
+    /// The next epoch that the node has to report as drained, and what delays the report; `None`: no report is due.
     pub undrained: Option<(Epoch, Undrained)>,
-    /// Partitions of its own that it compares for their next seal.
+    /// Partitions that the node has to compare and confirm before their GC watermark can advance.
     pub confirming: u32,
-    /// Partitions that are sealed further than it has purged them.
+    /// Partitions that the node has not yet purged up to their GC watermark.
     pub purging: u32,
-    /// Tombstones that it removed since it started.
+    /// Tombstones that the node has removed since it started.
     pub purged: u64,
 }
 
-/// Whether this node knows up to where its disk purged each partition.
+/// Whether this node has loaded from disk the watermark up to which each partition was purged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Marks {
     Due(MonoUs),
@@ -63,36 +67,36 @@ enum Marks {
     Known,
 }
 
-/// How far it is with saying that it is drained.
+/// The progress of this node's next `Drained` report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
-    /// Not before that moment.
+    /// The next check may start at this time.
     Idle(MonoUs),
-    /// The disk looks.
+    /// A disk job checks for hints of the epoch.
     Asked,
-    /// The epoch log is yet to say so.
+    /// The node is drained up to this watermark, and proposes that until the epoch log applies it.
     Done(Mark),
 }
 
 #[derive(Debug)]
 enum Task {
-    /// Ask the disk up to where it purged each partition.
+    /// Load from disk the watermark up to which each partition was purged.
     ReadMarks,
-    /// All writes have ended that this node had taken before it heard that this epoch is closed.
+    /// Treat this epoch as closed locally: all writes that this node accepted before it applied the closing have ended.
     Close(Epoch),
     /// Find out whether this node is drained.
     Drain(Mark),
-    /// Remove the tombstones of a partition that its seal covers.
+    /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
-    /// Compare the next partitions with their other owners, so that they can be sealed.
+    /// Compare the next partitions with their other owners, so that their GC watermarks can advance.
     Compare,
-    /// Make durable what the comparisons brought.
+    /// Flush the records that the comparisons received.
     Flush,
-    /// Tell the epoch log what has changed here.
+    /// Propose the pending `Drained`, `Rid` and `Confirm` entries to the epoch log.
     Propose,
 }
 
-/// What a job was for.
+/// The purpose of a disk job.
 #[derive(Clone, Debug)]
 enum For {
     Marks,
@@ -101,43 +105,46 @@ enum For {
     Purge(Purge),
 }
 
-/// The node's part of it.
+/// The tombstone GC state of this node.
 #[derive(Debug)]
 pub(crate) struct TombstoneGc {
     marks: Marks,
-    /// Up to where each partition was purged.
+    /// The watermark up to which this node has purged each partition.
     purged: BTreeMap<PartitionId, Mark>,
-    /// Closings that this node has heard of, each with the last job that it had given out before.
+    /// Closed epochs whose earlier writes may still be running here, each with the last job submitted before it was
+    /// closed.
     closings: VecDeque<(Epoch, JobId)>,
-    /// The last closing that it has heard of, and the last one before which all writes are done that it had taken.
+    /// The latest epoch that the epoch log has closed.
     heard: Epoch,
+    /// The latest closed epoch for which all writes have ended that this node accepted before the closing.
     closed: Epoch,
     /// The epoch in which this process was granted its incarnation.
     granted: Option<Epoch>,
-    /// The latest epochs that it entered, each with its clock of that moment.
+    /// The latest epochs that this node entered, each with the node's clock at that moment.
     entered: VecDeque<(Epoch, Hlc)>,
-    /// It stamps nothing at this clock or below, and keeps nothing for others.
+    /// This node has promised to create no timestamp and accept no hint at or below this clock.
     promised: Hlc,
     drain: Drain,
     why: Undrained,
-    /// See [`crate::cluster::State::changes`].
+    /// The last seen value of [`crate::cluster::State::changes`], the number of ring changes begun.
     changes: u64,
     confirming: BTreeMap<PartitionId, Confirming>,
     due: BTreeSet<(MonoUs, PartitionId)>,
-    /// Compared with all others, since so long, to be made durable.
+    /// Partitions that were compared with all other owners and wait for a flush.
     ripe: BTreeSet<PartitionId>,
     ripe_since: MonoUs,
-    /// That is done: the epoch log is yet to say so.
+    /// Partitions that were compared and flushed, and whose `Confirm` the epoch log has not applied yet.
     held: BTreeSet<PartitionId>,
     flushing: bool,
-    /// Others wait for this node to be rid of what it does not own.
+    /// Tombstone GC waits for this node to report that it has deleted the partitions that it does not own.
     leftover: bool,
-    /// Partitions to be purged; writes that were taken before are among the jobs up to that one.
+    /// Partitions to purge, each with the last job submitted before its watermark advanced. The purge waits for that
+    /// job.
     purging: BTreeMap<PartitionId, JobId>,
-    /// When the next part may begin; [`UNDER_WAY`] while one goes on.
+    /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
     jobs: BTreeMap<JobId, For>,
-    /// When the epoch log may be asked again.
+    /// The earliest time for the next proposal to the epoch log.
     ask_at: MonoUs,
     removed: u64,
 }
@@ -173,25 +180,25 @@ impl Default for TombstoneGc {
 }
 
 impl TombstoneGc {
-    /// Up to where this disk has purged a partition.
+    /// The watermark up to which this node has purged a partition.
     pub(crate) fn purged(&self, partition: PartitionId) -> Mark {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 
-    /// The partition's range was removed, and its mark with it.
+    /// Forgets the purge state of a dropped partition. The drop also deleted its stored watermark.
     pub(crate) fn dropped(&mut self, partition: PartitionId) {
         self.purged.remove(&partition);
         self.purging.remove(&partition);
     }
 
-    /// This node's clock when it had left all epochs up to this one.
+    /// This node's clock when it entered the first remembered epoch after `epoch`.
     fn left(&self, epoch: Epoch) -> Option<Hlc> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
     }
 }
 
 impl Node {
-    /// How far this node is with seals.
+    /// This node's progress in tombstone GC.
     #[must_use]
     pub fn sealing(&self) -> Sealing {
         let why = |epoch| self.never_drained(epoch).unwrap_or(self.gc.why);
@@ -204,36 +211,37 @@ impl Node {
         }
     }
 
-    /// Whether this node knows what its disk has purged. Before that it takes no writes of others.
+    /// Whether this node has loaded its purge watermarks from disk. Until then it accepts no writes from other nodes.
     pub(crate) fn knows_purged(&self) -> bool {
         self.gc.marks == Marks::Known
     }
 
-    /// Whether late copies of this version are refused: everything that there is of its epoch lies on disks, or it was
-    /// stamped by a clock that was set back.
+    /// Whether late copies of this version are refused. Either its epoch is closed, so all its writes are already on
+    /// disks, or its timestamp comes from a clock that was set back.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let marks = [self.state.closed(), self.gc.purged(partition)];
         marks.iter().any(|mark| version.epoch <= mark.epoch || !causal && version.written <= mark.clock)
     }
 
-    /// The clock above which a fresh write of that partition must be stamped.
+    /// A new write to the partition must have a timestamp above this clock.
     pub(crate) fn stamp_floor(&self, partition: PartitionId) -> Hlc {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
 
-    /// The clock above which this node stamps, and keeps writes for others.
+    /// This node creates timestamps and accepts hints only above this clock.
     pub(crate) fn promised(&self) -> Hlc {
         self.gc.promised.max(self.state.closed().clock)
     }
 
-    /// Up to where a partition must be purged for a comparison of it with another owner; `None`: it is not, yet.
+    /// The epoch up to which this node has purged a partition; `None` unless that is the partition's GC watermark.
+    /// Without it the partition can't be compared with other owners.
     pub(crate) fn comparable(&self, partition: PartitionId) -> Option<Epoch> {
         let (sealed, purged) = (self.state.sealed(partition).epoch, self.gc.purged(partition).epoch);
         let is_even = self.knows_purged() && sealed == purged && !self.gc.purging.contains_key(&partition);
         is_even.then_some(purged)
     }
 
-    /// Whether all writes are done that this node had taken before it heard that this epoch is closed.
+    /// Whether all writes have ended that this node accepted before it applied the closing of this epoch.
     pub(crate) fn has_closed(&self, epoch: Epoch) -> bool {
         self.gc.closed >= epoch
     }
@@ -242,7 +250,7 @@ impl Node {
         self.jobs.oldest().is_none_or(|first| first > job)
     }
 
-    /// The epoch log moved on.
+    /// Updates tombstone GC after the cluster state has changed.
     pub(crate) fn gc_cluster(&mut self, step: &mut Step<'_>) {
         let (now, epoch, clock) = (step.now.mono_us, self.state.epoch, self.clock.latest());
         let gc = &mut self.gc;
@@ -270,7 +278,7 @@ impl Node {
         self.purge_cluster();
     }
 
-    /// Partitions that were sealed since they were purged here.
+    /// Queues a purge for each owned partition whose GC watermark has advanced since its last purge.
     pub(crate) fn purge_cluster(&mut self) {
         if !self.knows_purged() {
             return;
@@ -283,14 +291,14 @@ impl Node {
         }
     }
 
-    /// The epoch that this node should say it is drained of.
+    /// The epoch that this node has to report as drained next, if any.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
         (member && self.state.drained(self.me).epoch < epoch).then_some(epoch)
     }
 
-    /// All that tombstone GC has to do. Of the tasks that are due, the first in the list is done first.
+    /// All pending tombstone GC tasks. Of those that are due, the first in the list runs first.
     fn gc_agenda(&self) -> impl Iterator<Item = Due<Task>> {
         let gc = &self.gc;
         let is_member = self.state.members.contains_key(&self.me);
@@ -307,12 +315,12 @@ impl Node {
         all.into_iter().flatten().filter(move |_| is_member)
     }
 
-    /// When [`Self::gc_tick`] has something to do.
+    /// When [`Self::gc_tick`] must run next.
     pub(crate) fn gc_wake(&self) -> Option<MonoUs> {
         agenda::next_wake(self.gc_agenda())
     }
 
-    /// Does what is due.
+    /// Runs all tombstone GC tasks that are due.
     pub(crate) fn gc_tick(&mut self, step: &mut Step<'_>) {
         while let Some(task) = self.gc_due(step.now.mono_us) {
             self.gc_start(step, task);
@@ -347,7 +355,8 @@ impl Node {
         step.out.push(Effect::Disk(Job::Seal(SealJob { job, work })));
     }
 
-    /// Something new is to be said to the epoch log; what else there will be soon goes with it.
+    /// Schedules a proposal to the epoch log after a short delay, so that results which follow soon are batched with
+    /// it.
     fn says_soon(&mut self, now: MonoUs) {
         self.gc.ask_at = self.gc.ask_at.min(now + self.limits.move_retry_ms * 1_000 / SOON);
     }
@@ -361,7 +370,7 @@ impl Node {
         }
     }
 
-    /// What the epoch log should hear from this node.
+    /// The tombstone GC entries that this node has to propose to the epoch log.
     fn seal_entries(&mut self, now: MonoUs) -> Vec<Entry> {
         let (node, incarnation) = (self.me, self.incarnation);
         let mut entries = Vec::new();
@@ -375,12 +384,12 @@ impl Node {
         entries
     }
 
-    /// Whether this node, which others wait for, is rid of what it does not own.
+    /// Whether this node has to propose `Rid`: tombstone GC waits for it, and it stores only records that it owns.
     fn is_rid(&self) -> bool {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.is_rid()
     }
 
-    /// Why this process can't say that it is drained of this epoch, however long it waits.
+    /// The reason, if any, why this process can never report that it is drained of this epoch.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.seals {
             return Some(Undrained::Off);
@@ -396,7 +405,7 @@ impl Node {
         Some(Due { at, task: Task::Drain(Mark { epoch, clock }) })
     }
 
-    /// Looks whether anything of that epoch, or of one before, is under way here, or kept for others.
+    /// Checks whether this node still coordinates writes or keeps hints of the watermark's epoch or an earlier one.
     fn drain(&mut self, step: &mut Step<'_>, mark: Mark) {
         let is_old = |op: &Op| matches!(&op.kind, Kind::Write { op, .. } if op.version.epoch <= mark.epoch);
         if self.ops.values().any(is_old) {
@@ -404,7 +413,7 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SOON);
             return;
         }
-        // Writes that it is asked to keep for others while the disk looks must have a later timestamp too.
+        // Hints that arrive during the disk's check must have a later timestamp too.
         self.gc.promised = self.gc.promised.max(mark.clock);
         self.gc.drain = Drain::Asked;
         self.seal_job(step, For::Drain(mark), SealWork::Drain { epoch: mark.epoch });
@@ -414,7 +423,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.why) = match outcome {
             SealOutcome::Drained { least } => {
-                // What is kept, of later epochs, may have been stamped by clocks that are slower than this one.
+                // Hints of later epochs may have timestamps from slower clocks, so report a clock below the lowest of
+                // them.
                 let below = least.map_or(mark.clock, |least| mark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.says_soon(now);
                 (Drain::Done(Mark { clock: below, ..mark }), Undrained::Said)
@@ -424,7 +434,8 @@ impl Node {
         };
     }
 
-    /// A sealed partition in which all writes have ended that came before its seal. One partition is purged at a time.
+    /// The next partition to purge: all writes from before its watermark advanced have ended. One partition is purged
+    /// at a time.
     fn next_to_purge(&self) -> Option<PartitionId> {
         if self.gc.purge_at == UNDER_WAY {
             return None;
@@ -452,7 +463,7 @@ impl Node {
         match outcome {
             SealOutcome::Purged { removed, next: Some(after) } => {
                 self.gc.removed += removed;
-                // Another one may have been sealed further meanwhile; and one that went is nobody's business.
+                // Continue with the next batch, unless the partition is being dropped.
                 if !self.moves.drops(partition, 0) {
                     self.purge(step, Purge { after: after.clone(), ..purge });
                 }
@@ -463,12 +474,12 @@ impl Node {
                 self.gc.purged.insert(partition, seal);
                 self.purge_cluster();
             }
-            // It begins anew.
+            // The purge failed; it restarts after a pause.
             _ => self.gc.purge_at += self.limits.move_retry_ms * 1_000,
         }
     }
 
-    /// The disk has done it.
+    /// Handles the outcome of a tombstone GC disk job.
     pub(crate) fn sealed(&mut self, step: &mut Step<'_>, job: JobId, outcome: &SealOutcome) {
         let Some(whose) = self.gc.jobs.remove(&job) else { return };
         let now = step.now.mono_us;

@@ -1,5 +1,6 @@
-//! Comparisons that an operator asked for, or that repeat one that could not end. What passes is waited out: the other
-//! owner is busy, or in another epoch for a moment.
+//! Queues on-demand comparisons: those that an operator requested, and retries of unfinished ones.
+//!
+//! A comparison is retried after a transient failure, such as an owner that is busy or briefly in another epoch.
 
 use super::{Pair, ROUNDS_MAX};
 use crate::model::id::PartitionId;
@@ -7,18 +8,17 @@ use crate::model::time::MonoUs;
 use crate::node::{Node, Step};
 use alloc::collections::{BTreeSet, VecDeque};
 
-/// How long a comparison waits that another owner refused for now, microseconds.
+/// The pause before a comparison is retried after a transient failure, in microseconds.
 const PAUSE_US: u64 = 100_000;
 
 #[derive(Debug)]
 struct Demand {
     pair: Pair,
-    /// How often it may be repeated.
     rounds: u8,
     from: MonoUs,
 }
 
-/// The comparisons that wait, in the order in which they were asked for.
+/// The waiting on-demand comparisons, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Demands(VecDeque<Demand>);
 
@@ -31,36 +31,36 @@ impl Demands {
         self.0.retain(|demand| stays(&demand.pair));
     }
 
-    /// The places of those that are `ripe`, and when each may begin.
+    /// The index and earliest start time of each queued comparison whose pair is `ready`.
     pub(super) fn ripe(&self, ripe: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
         let all = self.0.iter().enumerate().filter(move |(_, demand)| ripe(&demand.pair));
         all.map(|(place, demand)| (place, demand.from))
     }
 
-    /// Takes out a comparison, with the rounds that it has left.
+    /// Removes the comparison at an index, and returns it with the retries that it has left.
     pub(super) fn take(&mut self, at: usize) -> Option<(Pair, u8)> {
         self.0.remove(at).map(|demand| (demand.pair, demand.rounds))
     }
 
-    /// Puts a comparison at the end, to begin at once.
+    /// Appends a comparison that may start at once.
     pub(super) fn push(&mut self, pair: Pair, rounds: u8) {
         self.0.push_back(Demand { pair, rounds, from: 0 });
     }
 
-    /// The same after a pause.
+    /// Appends a comparison that may start after [`PAUSE_US`].
     pub(super) fn postpone(&mut self, now: MonoUs, pair: Pair, rounds: u8) {
         self.0.push_back(Demand { pair, rounds, from: now + PAUSE_US });
     }
 }
 
 impl Node {
-    /// Whether what is demanded of a pair can begin now, or never will. What goes on for another reason, or waits for a
-    /// purge, is soon over.
+    /// Whether an on-demand comparison of the pair can leave the queue: it can start, or the other owner is
+    /// unreachable. It stays queued during a purge or another comparison of the pair, as those end soon.
     pub(super) fn is_ripe(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.is_compared(*pair) && self.comparable(pair.0).is_some()
     }
 
-    /// An operator wants to see everything equal now.
+    /// Queues an operator's repair of one partition, or of all partitions if `None`, with each other owner.
     pub(crate) fn sync_demanded(&mut self, step: &mut Step<'_>, partition: Option<PartitionId>) {
         let known: BTreeSet<Pair> = self.anti_entropy.demands.0.iter().map(|demand| demand.pair).collect();
         let wanted = |pair: &&Pair| partition.is_none_or(|partition| pair.0 == partition) && !known.contains(pair);

@@ -1,8 +1,8 @@
-//! Records that anti-entropy repairs again and again, although no client writes them.
+//! Detects disputed records, which anti-entropy repairs repeatedly although no client writes them.
 //!
-//! If a resolver does not give the same result on two owners, each of them rejects what the other one keeps. Then every
-//! comparison finds the same difference. This remembers a bounded number of received records, and counts how often the
-//! same one comes again.
+//! If a resolver gives different results on two owners, each owner rejects the version that the other keeps. Then every
+//! comparison finds the same difference. This module remembers a bounded number of received records, and counts how
+//! often each arrives again unchanged.
 
 use crate::model::id::Key;
 use crate::model::record::Record;
@@ -12,11 +12,12 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Keys that are remembered.
+/// Maximum number of keys that are tracked.
 const KEYS_MAX: u64 = 512;
-/// An owner that has just joined, or lost its disk, gets the same record from several owners.
+/// A record is disputed after it arrived this many times. A few repeats are normal: an owner that has just joined, or
+/// lost its disk, gets the same record from several owners.
 const TIMES_MIN: u32 = 5;
-/// A key is forgotten if its record did not come again within so many periods of anti-entropy.
+/// A key is forgotten if its record does not arrive again within this many anti-entropy periods.
 const PERIODS: u64 = 4;
 
 /// A record as another owner sent it.
@@ -35,12 +36,12 @@ impl Received {
     }
 }
 
-/// What was received lately, by a hash of the key.
+/// Recently received records, in slots chosen by the hash of the partition key.
 #[derive(Debug, Default)]
 pub(super) struct Disputes(BTreeMap<u64, Received>);
 
 impl Disputes {
-    /// Another owner sent this record, because this one holds something else.
+    /// Counts a record that another owner sent because this node's copy differs.
     pub(super) fn note(&mut self, now: MonoUs, period_us: u64, key: &Key, record: &Record) {
         let (place, digest) = (xxh3_64(&key.partition_key) % KEYS_MAX, record.digest());
         let new = || Received { key: key.clone(), digest, times: 0, at: now, is_told: false };
@@ -56,7 +57,7 @@ impl Disputes {
 }
 
 impl Node {
-    /// Keys on which owners do not agree, whatever they compare.
+    /// Keys on which the owners still disagree after repeated comparisons.
     #[must_use]
     pub fn disputed_keys(&self, now: MonoUs) -> Vec<Key> {
         let forget_us = PERIODS * self.limits.sync_period_ms * 1_000;
@@ -64,7 +65,7 @@ impl Node {
         self.anti_entropy.disputes.0.values().filter(lasts).map(|received| received.key.clone()).collect()
     }
 
-    /// Those of them that this has not returned yet.
+    /// The disputed keys that no earlier call has returned.
     pub fn take_disputed_keys(&mut self) -> Vec<Key> {
         let disputed = self.anti_entropy.disputes.0.values_mut().filter(|received| received.is_disputed());
         let news = disputed.filter(|received| !received.is_told);
@@ -93,18 +94,18 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_record_again_and_again_is_a_dispute() {
+    fn only_a_record_that_repeats_unchanged_is_disputed() {
         let mut disputes = Disputes::default();
         for i in 0..u64::from(TIMES_MIN) {
             disputes.note(i * PERIOD_US, PERIOD_US, &key("a"), &record(7));
         }
         assert!(disputes.0.values().all(Received::is_disputed));
         disputes.note(6 * PERIOD_US, PERIOD_US, &key("a"), &record(8));
-        assert_eq!(times(&disputes), [1], "somebody wrote it");
+        assert_eq!(times(&disputes), [1], "a new write resets the count");
     }
 
     #[test]
-    fn a_key_keeps_its_place_until_it_is_forgotten() {
+    fn a_key_keeps_its_slot_until_it_is_forgotten() {
         let mut disputes = Disputes::default();
         let place = |name: &str| xxh3_64(name.as_bytes()) % KEYS_MAX;
         let other = (0..).map(|i| alloc::format!("b{i}")).find(|name| place(name) == place("a")).unwrap();

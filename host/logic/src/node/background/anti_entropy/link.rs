@@ -1,6 +1,6 @@
-//! What becomes of comparisons when the stream to another owner, or the one from it, breaks.
+//! Aborts or resumes comparisons when a stream to or from another owner breaks.
 //!
-//! A question travels on this node's stream and the answer on the other owner's, so either may break alone.
+//! A request travels on this node's stream and the response on the other owner's, so either may break alone.
 
 use super::{Running, Waits};
 use crate::model::id::NodeId;
@@ -9,7 +9,7 @@ use crate::protocol::message::Tag;
 use alloc::vec::Vec;
 
 impl Node {
-    /// The stream to this peer broke. Comparisons with it end, and its own questions are not answered.
+    /// Handles a broken stream to `peer`: fails the comparisons with it, and drops its pending requests.
     pub(crate) fn sync_lost(&mut self, step: &Step<'_>, peer: NodeId) {
         self.anti_entropy.served.retain(|_, served| served.peer() != peer);
         let with = |(tag, running): (&Tag, &Running)| (running.pair.1 == peer).then_some(*tag);
@@ -18,8 +18,8 @@ impl Node {
         }
     }
 
-    /// The peer opened a new stream to this node. Its answers may have been lost with the old stream, so comparisons
-    /// that wait for one repeat their question. The peer can answer a question twice, and the first answer counts.
+    /// Resends unanswered requests after `peer` opened a new stream, as responses may have been lost with the old one.
+    /// If the peer responds twice, the first response counts.
     pub(crate) fn sync_ask_again(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let waits = |(tag, running): (&Tag, &Running)| match &running.waits {
             Waits::Answer(ask) if running.pair.1 == peer => Some((*tag, ask.clone())),

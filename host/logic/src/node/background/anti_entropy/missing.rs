@@ -1,5 +1,7 @@
-//! Where writes are missing that no hint stands for: compared before all others, until that has ended well. And where
-//! nothing can be compared, as the other owner settles conflicts with other code.
+//! Prioritizes anti-entropy for partitions where an owner missed writes that no hint covers.
+//!
+//! Such a partition is compared before all others, until a comparison succeeds. This module also tracks plugin drift:
+//! pairs that can't be compared because the owners use different resolver plugins.
 
 use super::{End, Pair, Running, UNDER_WAY};
 use crate::model::id::{NodeId, PartitionId};
@@ -9,8 +11,10 @@ use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The places where writes are missing, and when each is compared; [`UNDER_WAY`] while that goes on. There may be
-/// thousands for a node that is down, and every turn looks for the next one: so those of each owner are in order.
+/// The pairs with missed writes, and when each is compared next ([`IN_PROGRESS`] during its comparison).
+///
+/// A node that is down may cause thousands, and every step of this node needs the next one. So `due` sorts them by time
+/// for each owner.
 #[derive(Debug, Default)]
 pub(super) struct Missing {
     at: BTreeMap<Pair, MonoUs>,
@@ -41,30 +45,30 @@ impl Missing {
 }
 
 impl Node {
-    /// Partitions that this node shares with each other owner and that need a comparison, because writes are missing
-    /// there that no hint stands for.
+    /// For each other owner, the number of shared partitions that need a comparison because of missed writes that no
+    /// hint covers.
     #[must_use]
     pub fn needs_comparison(&self) -> BTreeMap<NodeId, u32> {
         let due = self.anti_entropy.missing.due.iter().filter(|(_, due)| !due.is_empty());
         due.map(|(owner, due)| (*owner, due.len() as u32)).collect()
     }
 
-    /// Where writes are missing that no hint stands for: compared as soon as the other owner can be reached.
+    /// Schedules comparisons for newly reported missed writes. Each starts as soon as the other owner is reachable.
     ///
-    /// Only places that this node owns a copy of; for others, the owners find the difference in their own period.
+    /// Skips partitions that this node does not own; their owners find the difference in a periodic comparison.
     pub(super) fn sync_missing(&mut self, now: MonoUs) {
         let NeedsSync { places, everything } = self.take_needs_sync();
         if everything {
             self.anti_entropy.pairs.keys().for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }
         for (owner, partition, _) in places {
-            // What our own disk refused, any other owner may have.
+            // If this node's own disk rejected the write, any other owner may have it.
             let is_there = |pair: &&Pair| pair.0 == partition && (pair.1 == owner || owner == self.me);
             self.anti_entropy.pairs.keys().filter(is_there).for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }
     }
 
-    /// The place where writes are missing that comes next, and from when on.
+    /// The next pair with missed writes whose other owner is reachable, and when its comparison is due.
     pub(super) fn sync_missing_next(&self) -> Option<(MonoUs, Pair)> {
         let running = |pair: Pair| self.anti_entropy.running.values().any(|running| running.pair == pair);
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
@@ -75,7 +79,7 @@ impl Node {
         self.anti_entropy.missing.due.iter().filter(|(owner, _)| self.is_linked(**owner)).filter_map(of).min()
     }
 
-    /// A comparison has ended: what was missing is there, or it is looked at again after a pause.
+    /// Clears a pair's mark for missed writes if its comparison succeeded. Otherwise schedules a retry after a pause.
     pub(super) fn sync_missing_ended(&mut self, now: MonoUs, pair: Pair, well: bool) {
         let again = now + self.limits.hint_retry_ms * 1_000;
         if self.anti_entropy.missing.at.get(&pair) != Some(&UNDER_WAY) {
@@ -88,7 +92,7 @@ impl Node {
         }
     }
 
-    /// A comparison has ended and tells whether both settle conflicts with the same code.
+    /// Records whether a finished comparison found different resolver plugins on the two owners.
     pub(super) fn sync_drifts(&mut self, pair: Pair, end: End) {
         if end == End::PluginDrift {
             self.anti_entropy.drifting.insert(pair);
@@ -101,7 +105,8 @@ impl Node {
         self.anti_entropy.drifting.iter().filter(|pair| self.anti_entropy.pairs.contains_key(pair)).count() as u64
     }
 
-    /// Comparisons of a partition begin anew: they may have passed a place that is in doubt by now.
+    /// Restarts the ordinary comparisons of a partition, because they may already have passed a bucket that scrub has
+    /// since distrusted.
     pub(crate) fn sync_all_anew(&mut self, step: &Step<'_>, partition: PartitionId) {
         let of =
             |(tag, running): (&Tag, &Running)| (running.pair.0 == partition && running.mover.is_none()).then_some(*tag);
@@ -110,8 +115,8 @@ impl Node {
         }
     }
 
-    /// Compares a partition with each other owner as soon as that one can be reached. Owners that were declared dead
-    /// are left out.
+    /// Schedules a comparison of the partition with each other owner, as soon as that owner is reachable. Skips owners
+    /// that were declared dead.
     pub(crate) fn sync_soon(&mut self, partition: PartitionId) {
         let there = |pair: &&Pair| pair.0 == partition && self.state.has_living(pair.1);
         self.anti_entropy.pairs.keys().filter(there).for_each(|pair| self.anti_entropy.missing.set(*pair, 0));

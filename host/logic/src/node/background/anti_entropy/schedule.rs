@@ -1,4 +1,4 @@
-//! What anti-entropy has to do, and when.
+//! Schedules the tasks of anti-entropy.
 
 use super::{Pair, ROUNDS_MAX, UNDER_WAY, Waits};
 use crate::model::time::MonoUs;
@@ -8,20 +8,20 @@ use crate::protocol::message::Tag;
 
 #[derive(Debug)]
 enum Task {
-    /// Send the question that had to wait for bytes.
+    /// Send a request that the rate limit has delayed.
     Ask(Tag),
-    /// End a comparison that had no answer in time.
+    /// Abort a comparison that has timed out.
     GiveUp(Tag),
-    /// Compare a partition with an owner that lacks writes.
+    /// Compare a partition with another owner because one of the two missed writes.
     CompareMissing(Pair),
-    /// Compare what an operator asked for: the one at this place among the demands.
+    /// Start the on-demand comparison at this index of the queue.
     CompareDemanded(usize),
     /// Compare a partition with an owner because its period is over.
     ComparePeriodic { due: MonoUs, pair: Pair },
 }
 
 impl Node {
-    /// All that anti-entropy has to do. Of the tasks that are due, the first in the list is done first.
+    /// All pending anti-entropy tasks. Of those that are due, the first in the list runs first.
     fn sync_agenda(&self) -> impl Iterator<Item = Due<Task>> {
         let sync = &self.anti_entropy;
         let within_budget = sync.budget.ready_at(self.limits.sync_bytes_per_second);
@@ -32,7 +32,7 @@ impl Node {
         running.chain(self.next_comparisons().into_iter().flatten())
     }
 
-    /// Comparisons that may begin; `None`: as many go on as may.
+    /// The comparisons that may start; `None` if `sync_sessions_max` are already running.
     fn next_comparisons(&self) -> Option<impl Iterator<Item = Due<Task>>> {
         let sync = &self.anti_entropy;
         if sync.running.len() >= self.limits.sync_sessions_max {
@@ -48,12 +48,12 @@ impl Node {
         Some(missing.into_iter().chain(demanded).chain(periodic))
     }
 
-    /// When [`Self::sync_tick`] has something to do.
+    /// When [`Self::sync_tick`] must run next.
     pub(crate) fn sync_wake(&self) -> Option<MonoUs> {
         agenda::next_wake(self.sync_agenda())
     }
 
-    /// Does what is due.
+    /// Runs all anti-entropy tasks that are due.
     pub(crate) fn sync_tick(&mut self, step: &mut Step<'_>) {
         self.sync_missing(step.now.mono_us);
         while let Some(task) = self.sync_due(step.now.mono_us) {

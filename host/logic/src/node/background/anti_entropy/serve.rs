@@ -1,4 +1,4 @@
-//! What a node answers an owner that compares with it. It keeps nothing between two questions.
+//! Serves the anti-entropy requests of other owners. This node keeps no state between two requests.
 
 use super::Node;
 use crate::cluster::TableDigest;
@@ -12,21 +12,21 @@ use crate::protocol::job::{Job, MoveJob, MoveOutcome, MoveWork};
 use crate::protocol::message::{Message, Tag, WriteOutcome};
 use alloc::vec::Vec;
 
-/// A question that the disk works on.
+/// A request of another owner that waits for this node's disk.
 #[derive(Debug)]
 pub(super) struct Served {
     peer: NodeId,
-    /// From the question.
+    /// The initiator's tag, which the response repeats.
     tag: Tag,
     root: u128,
-    /// Writes that are not done yet, and what is read after them.
+    /// The number of unfinished writes. The read in `then` starts after the last one.
     left: usize,
     then: Option<Work>,
-    /// A partition moves: what is told is as durable as what the asker had to say before.
+    /// The request belongs to a partition move, so this node flushes its store before it responds.
     moves: bool,
-    /// Versions that were not taken.
+    /// The number of received versions that this node did not store.
     refused: u32,
-    /// Waits for what it tells to be durable.
+    /// The response, held back until the flush completes.
     answer: Option<SyncAnswer>,
 }
 
@@ -37,7 +37,7 @@ impl Served {
 }
 
 impl Node {
-    /// Another owner compares with us.
+    /// Handles an anti-entropy request of another owner.
     pub(crate) fn sync_asked(
         &mut self,
         step: &mut Step<'_>,
@@ -77,7 +77,7 @@ impl Node {
         self.compare(step, own, work);
     }
 
-    /// The answer, where nothing must be looked up for it.
+    /// Returns the response if the request is refused or shows plugin drift. `None`: the request needs the disk.
     fn answer_at_once(
         &mut self,
         resolve: &dyn Resolve,
@@ -94,7 +94,7 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::OtherTable));
         }
         let shared = self.copies_shared_with(range.partition, peer);
-        // Whoever owns it no more may hand over what it holds, to those who hold all of that.
+        // A former owner may hand over its records, but only to a node that owns all keyspaces in the range.
         let hands_over = || {
             let mine = self.state.copies_at(self.me, range.partition);
             range.age == Age::Any && mine.is_some_and(|mine| mine <= range.copies_min)
@@ -102,7 +102,7 @@ impl Node {
         if shared != Some(range.copies_min) && !hands_over() {
             return Some(SyncAnswer::Refused(SyncRefused::NotOwner));
         }
-        // Whoever has purged less would give back what is gone here, or get it.
+        // Both owners must have purged up to the same epoch, or one would send purged records back to the other.
         let is_even = shared != Some(range.copies_min) || self.comparable(range.partition) == Some(range.purged);
         if !is_even || !self.has_closed(range.closed) {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
@@ -144,7 +144,7 @@ impl Node {
             Found::Sketches(_) | Found::Differences { .. } | Found::Failed => SyncAnswer::Refused(SyncRefused::Store),
         };
         if served.moves {
-            // The asker may remove what we hold as well, or count on it: a power cut must not take it from here.
+            // The initiator may delete its copy, or rely on this node's. So this node's copy must survive a power cut.
             self.anti_entropy.served.insert(own, Served { answer: Some(answer), ..served });
             let job = self.job(JobFor::Sync(own));
             step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));
@@ -153,7 +153,7 @@ impl Node {
         }
     }
 
-    /// What is told is durable.
+    /// Sends the response that waited for a flush, or a refusal if the flush failed.
     pub(crate) fn serve_flushed(&mut self, step: &mut Step<'_>, own: Tag, outcome: &MoveOutcome) {
         let Some(Served { peer, tag, answer: Some(answer), .. }) = self.anti_entropy.served.remove(&own) else {
             return;

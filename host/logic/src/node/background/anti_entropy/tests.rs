@@ -1,4 +1,4 @@
-//! Owners become equal, by the schedule and on demand, whatever is cut meanwhile.
+//! Tests that periodic and on-demand anti-entropy makes owners converge, also when connections break.
 
 use super::*;
 use crate::model::id::Epoch;
@@ -12,7 +12,7 @@ use crate::protocol::request::Request;
 use crate::testing::{LWW, PARTITION_BITS, Rules, formed, key, owners};
 use alloc::sync::Arc;
 
-/// What must be gone when nothing is under way.
+/// Counts the jobs, comparisons and served requests on all nodes. An idle cluster must have none.
 fn left_over(town: &Town) -> usize {
     let of = |node: &Node| node.jobs.len() + node.anti_entropy.running.len() + node.anti_entropy.served.len();
     town.nodes.values().map(|(node, _)| of(node)).sum()
@@ -29,7 +29,7 @@ fn differing(limits: &Limits) -> Town {
 }
 
 #[test]
-fn owners_become_equal_by_the_schedule_alone() {
+fn periodic_comparisons_make_owners_converge() {
     let mut town = differing(&Limits::default());
     town.pass(3 * 60_000);
     assert!(town.are_equal());
@@ -68,7 +68,7 @@ impl Town {
     }
 }
 
-/// The third was away, and nobody keeps hints.
+/// A cluster whose third node missed writes while it was unreachable. No node keeps hints.
 fn behind() -> Town {
     let mut town =
         Town::new(&Limits { sync_period_ms: 1 << 40, sync_answer_ms: 1_000, hint_bytes_max: 0, ..Limits::default() });
@@ -85,10 +85,10 @@ fn behind() -> Town {
 }
 
 #[test]
-fn what_no_hint_stands_for_is_compared_when_its_owner_is_back() {
+fn missed_writes_without_hints_are_repaired_when_the_owner_is_back() {
     let mut town = behind();
-    assert_eq!(town.figures(1), SyncFigures::default(), "its owner is away");
-    assert!(town.needs() > 1, "and it shows");
+    assert_eq!(town.figures(1), SyncFigures::default(), "no comparison starts while the owner is unreachable");
+    assert!(town.needs() > 1, "the missed writes are reported");
     town.third(true);
     town.pass(1_000);
     assert!(town.are_equal());
@@ -97,7 +97,7 @@ fn what_no_hint_stands_for_is_compared_when_its_owner_is_back() {
 }
 
 #[test]
-fn what_needs_a_comparison_is_marked_until_one_has_ended_well() {
+fn a_partition_with_missed_writes_stays_marked_until_a_comparison_succeeds() {
     for cut_after in 0..12 {
         let mut town = behind();
         town.cut_after = town.delivered + cut_after;
@@ -111,17 +111,17 @@ fn what_needs_a_comparison_is_marked_until_one_has_ended_well() {
 }
 
 #[test]
-fn what_needs_a_comparison_goes_before_what_an_operator_wants_to_see() {
+fn missed_writes_are_compared_before_an_operators_repair() {
     let mut town = behind();
     town.third(true);
     town.feed(NodeId(1), Input::Repair { partition: None });
     let first = town.wire.iter().filter(|(_, _, message)| matches!(message, Message::Sync { .. }));
     let to: Vec<NodeId> = first.map(|(_, to, _)| *to).collect();
-    assert_eq!(to, [NodeId(3); 4], "as many as may run at once");
+    assert_eq!(to, [NodeId(3); 4], "all four sessions go to node 3");
 }
 
 #[test]
-fn the_open_epoch_is_left_alone_while_clients_write() {
+fn periodic_comparisons_skip_the_open_epoch_while_clients_write() {
     let mut town = differing(&Limits { sync_period_ms: 4_000, ..Limits::default() });
     for _ in 0..100 {
         town.now.mono_us += 100_000;
@@ -134,13 +134,13 @@ fn the_open_epoch_is_left_alone_while_clients_write() {
         }
         town.deliver();
     }
-    assert_eq!(town.figures(1).mended, 0, "all of it was written in the open epoch");
+    assert_eq!(town.figures(1).mended, 0, "all records were written in the open epoch");
     town.pass(20_000);
     assert!(town.are_equal());
 }
 
 #[test]
-fn a_link_lost_at_any_message_leaves_nothing_behind() {
+fn a_link_lost_at_any_message_leaks_no_state() {
     let limits = Limits { sync_period_ms: 1 << 40, sync_answer_ms: 1_000, ..Limits::default() };
     for cut_after in (0..400).step_by(7) {
         let mut town = differing(&limits);
@@ -165,7 +165,7 @@ fn a_link_lost_at_any_message_leaves_nothing_behind() {
 }
 
 #[test]
-fn other_resolver_code_is_drift_and_not_data_to_repair() {
+fn different_resolver_plugins_are_reported_as_drift_and_transfer_nothing() {
     let mut town = differing(&Limits { sync_period_ms: 1 << 40, ..Limits::default() });
     let mut other = town.state.clone();
     other.keyspaces.get_mut(&LWW).unwrap().resolver_hash.0[0] ^= 1;
@@ -180,7 +180,7 @@ fn other_resolver_code_is_drift_and_not_data_to_repair() {
     town.feed(NodeId(1), Input::Cluster(Arc::new(other)));
     town.repair(1);
     town.pass(1_000);
-    assert_eq!((town.figures(1).plugin_drift, town.figures(1).drifting), (2 << PARTITION_BITS, 0), "all have it now");
+    assert_eq!((town.figures(1).plugin_drift, town.figures(1).drifting), (2 << PARTITION_BITS, 0), "plugins match");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn owners_in_different_epochs_wait_for_each_other() {
 }
 
 #[test]
-fn a_stranger_s_questions_are_refused() {
+fn requests_from_a_node_that_is_no_owner_are_refused() {
     let mut town = differing(&Limits::default());
     let state = formed(3, (2, 1, 1));
     let owned = owners(&state, &key("a"));
@@ -241,7 +241,7 @@ fn a_small_budget_slows_comparisons_and_does_not_stop_them() {
 }
 
 #[test]
-fn a_node_without_the_code_keeps_all_versions_moves_nothing_and_catches_up_when_it_has_it() {
+fn a_node_without_the_plugin_keeps_all_versions_and_converges_once_it_has_it() {
     let mut town = Town::new(&Limits { sync_period_ms: 1 << 40, ..Limits::default() });
     let third = NodeId(3);
     town.rules.insert(third, Rules::Lack);
@@ -250,7 +250,7 @@ fn a_node_without_the_code_keeps_all_versions_moves_nothing_and_catches_up_when_
         town.write(id, "contested", 20);
     }
     assert_eq!(town.disk(1).record(&key("contested")).versions().len(), 1);
-    assert_eq!(town.disk(3).record(&key("contested")).versions().len(), 2, "a node without code decides nothing");
+    assert_eq!(town.disk(3).record(&key("contested")).versions().len(), 2, "no plugin, no resolution");
     town.repair(1);
     town.pass(1_000);
     assert_eq!(town.disk(3).record(&key("contested")).versions().len(), 2);
@@ -264,5 +264,5 @@ fn a_node_without_the_code_keeps_all_versions_moves_nothing_and_catches_up_when_
     town.rules.remove(&third);
     town.repair(3);
     town.pass(1_000);
-    assert!(town.are_equal(), "whoever has the code again settles what it kept");
+    assert!(town.are_equal(), "with the plugin back, node 3 resolves its siblings");
 }

@@ -1,4 +1,4 @@
-//! What is here of partitions that others own: who must have it, how long it is kept, and how it is dropped.
+//! Retains and then drops the records of partitions that this node has handed over to their new owners.
 
 use super::{For, Moves, Out, Survey, Way};
 use crate::cluster::Standing;
@@ -14,17 +14,17 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::mem::take;
 
-/// How often it is looked whether the disk has room for what is kept.
+/// How often the node checks its free disk space while it retains handed-over partitions.
 const ROOM_EVERY_US: MonoUs = 1_000_000;
 
-/// Partitions whose owners hold all that is here of them. A node may keep thousands for long, and asks at each step
-/// what comes next: so they are apart from those that something is done with.
+/// Partitions that were handed over and are in their retention period. A node may retain thousands for a long time.
+/// They are stored apart from active moves, which the node iterates over at every step.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     outs: BTreeMap<PartitionId, Out>,
-    /// Nobody's time is over before this.
+    /// No retention period ends before this time.
     until: MonoUs,
-    /// When to look how much room there is.
+    /// When to check the free disk space next.
     look_at: MonoUs,
 }
 
@@ -37,7 +37,7 @@ impl Kept {
         self.outs.retain(stays);
     }
 
-    /// When something has to be done.
+    /// When a retention period may end or the free space must be checked, whichever is first.
     pub(super) fn wake(&self) -> Option<MonoUs> {
         (!self.outs.is_empty()).then_some(self.until.min(self.look_at))
     }
@@ -46,13 +46,13 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.look_at) = (until, now);
         }
-        // One whose drop has failed does not wait once more.
+        // A partition whose drop failed keeps its old deadline, and is not retained a second time.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
     }
 
-    /// Takes out those whose time is over.
+    /// Removes and returns the partitions whose retention period has ended.
     fn due(&mut self, now: MonoUs) -> BTreeMap<PartitionId, Out> {
         if self.outs.is_empty() || now < self.until {
             return BTreeMap::new();
@@ -67,19 +67,19 @@ impl Kept {
 }
 
 impl Moves {
-    /// Whether it is known that nothing is here of what this node does not own.
+    /// Whether this node is known to store only records that it owns.
     pub(crate) fn is_rid(&self) -> bool {
         self.survey == Survey::Known && self.outs.is_empty() && self.kept.outs.is_empty() && self.jobs.is_empty()
     }
 
-    /// Whether it is known that owners hold all that is here and not this node's.
+    /// Whether this node is known to have handed over all records that it does not own.
     pub(super) fn has_given(&self) -> bool {
         let given = |one: &Out| one.progress.phase == Phase::Due;
         self.survey == Survey::Known && self.outs.values().all(given) && self.jobs.is_empty()
     }
 
-    /// Whether what is here of a partition, of keyspaces of so many copies, is being removed: nothing else may touch it
-    /// then.
+    /// Whether this node is dropping a partition's records in keyspaces with replication factor `copies`. No other work
+    /// may access those records meanwhile.
     pub(crate) fn drops(&self, partition: PartitionId, copies: u8) -> bool {
         let drops = |out: &&Out| out.progress.phase == Phase::Dropping;
         self.outs
@@ -90,7 +90,8 @@ impl Moves {
 }
 
 impl Node {
-    /// Owners that are yet to be given what is here of a partition, of keyspaces of so many copies.
+    /// The first replication factor whose handover of the partition is incomplete, with the owners that have not
+    /// received it.
     pub(super) fn lacking(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.heirs(partition, *copies);
@@ -99,12 +100,12 @@ impl Node {
         })
     }
 
-    /// Its owners hold what is here of a partition. It stays for a while: should this node own it again, as when a
-    /// change is taken back, it fetches only what was written meanwhile.
+    /// Starts the retention period of a partition that was handed over. If this node owns it again in that time, as
+    /// after a reverted change, it fetches only newer writes.
     pub(super) fn given(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let (now, keep) = (step.now.mono_us, self.limits.move_keep_ms * 1_000);
-        // Up to a quarter longer, each node for itself: engines are busy after drops, and a quorum needs some that are
-        // not.
+        // Each node adds its own jitter of up to 25%. A drop keeps the storage engine busy, and a quorum needs nodes
+        // that are not busy.
         let longer = self.seed % (keep / 4).max(1);
         if let Some(out) = self.moves.outs.remove(&partition) {
             self.moves.kept.keep(now, partition, now + keep + longer, out);
@@ -112,7 +113,7 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Looks whether the disk has room for what is kept.
+    /// Starts a check of the free disk space, if partitions are retained and a check is due.
     pub(super) fn look_for_room(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.moves.kept.outs.is_empty() && self.moves.kept.look_at <= now {
@@ -121,7 +122,7 @@ impl Node {
         }
     }
 
-    /// Where clients are refused, or soon will be, what others hold goes now.
+    /// Ends all retention periods if the disk is so full that client writes are refused, or soon will be.
     pub(super) fn make_room(&mut self, now: MonoUs, outcome: &MoveOutcome) {
         if matches!(outcome, MoveOutcome::Room(FreeSpace::Low | FreeSpace::Spent)) {
             self.moves.kept.until = now;
@@ -129,14 +130,15 @@ impl Node {
         }
     }
 
-    /// Drops the first partition that was kept for long enough, if none is being dropped. Engines rewrite what lies
-    /// around removed keys: one partition after the other, that is a little at a time, and nothing twice.
+    /// Drops the first partition whose retention period has ended, unless a drop is running. Storage engines rewrite
+    /// the data around deleted keys. Dropping partitions one by one in key order spreads that work and rewrites nothing
+    /// twice.
     ///
-    /// What a leaving node has goes with it: nobody lets its directory in again.
+    /// A leaving node drops nothing, because no cluster admits its data directory again.
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
-        // More of a partition may have been lost since its owners were given what is here.
+        // Wait for the survey: this node may have lost more keyspaces of a partition since the handover.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
         if !is_known || is_busy || self.is_going() {
@@ -145,7 +147,7 @@ impl Node {
         let due = |(partition, one): (&PartitionId, &Out)| (one.progress.phase == Phase::Due).then_some(*partition);
         while let Some(partition) = self.moves.outs.iter().find_map(due) {
             if self.lacking(partition).is_some() {
-                // It has other owners since.
+                // The partition's owners have changed since the handover.
                 self.put_off(now, partition, Way::Out, None);
                 continue;
             }
@@ -163,7 +165,7 @@ impl Node {
         }
     }
 
-    /// Whether this node is leaving, or has left, and owns nothing any more.
+    /// Whether this node is leaving or has left, and owns no partition.
     pub(super) fn is_going(&self) -> bool {
         let member = self.state.members.get(&self.me);
         member.is_none_or(|member| member.standing == Standing::Leaving) && self.moves.mine.is_empty()
@@ -174,28 +176,30 @@ impl Node {
         self.move_job(step, For::Drop(partition), MoveWork::Drop { partition, only, after });
     }
 
-    /// Nothing is left of a partition, or of its narrower keyspaces.
+    /// Handles the end of a drop of a whole partition, or of its keyspaces with a lower replication factor.
     pub(super) fn dropped(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // It may be this node's again, and is compared with nobody before it is marked.
+            // This node may own the partition again. It can't be compared before a purge has stored its watermark.
             self.purge_cluster();
         }
         let leaves = |out: Out| out.only.is_some() && self.moves.lost > out.begun;
         if self.moves.survey == Survey::Asked || gone.is_some_and(leaves) {
-            // The answer may still name it; or more of it was lost meanwhile, and is still here.
+            // Survey again: a running survey may still list the partition, or this node lost more of it during the
+            // drop.
             self.moves.jobs.retain(|_, whose| !matches!(whose, For::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // Where the sums lied, something may be left.
+            // The survey relies on the digests. If those were wrong, some records may remain, so survey again.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);
     }
 
-    /// What is here, and is not this node's.
+    /// Handles a survey's result: schedules a handover for each stored (partition, replication factor) that this node
+    /// does not own.
     pub(crate) fn surveyed(&mut self, now: MonoUs, held: Vec<(PartitionId, u8)>) {
         let since = self.serial.last_job();
         let Moves { mine, outs, kept, .. } = &mut self.moves;

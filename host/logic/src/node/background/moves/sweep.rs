@@ -1,4 +1,4 @@
-//! What this node holds of dropped keyspaces: it removes that in the background, a part at a time.
+//! Deletes the local records of dropped keyspaces in the background, one batch at a time.
 
 use super::For;
 use crate::model::id::KeyspaceId;
@@ -8,16 +8,16 @@ use crate::protocol::job::{MoveOutcome, MoveWork};
 use bytes::Bytes;
 use core::mem::take;
 
-/// How far it is.
+/// The progress of deleting the records of dropped keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// Keyspaces that were dropped when the latest pass was due.
+    /// The number of dropped keyspaces when the latest pass was scheduled.
     dropped: u32,
-    /// When a pass begins or goes on; `None`: all is removed.
+    /// When the next batch is due; `None`: no batch is scheduled.
     at: Option<MonoUs>,
-    /// The disk removes a part now.
+    /// A disk job is deleting a batch.
     runs: bool,
-    /// Where the part before ended.
+    /// The key at which the next batch starts.
     from: Bytes,
 }
 
@@ -28,7 +28,8 @@ impl Sweep {
 }
 
 impl Node {
-    /// A keyspace may have been dropped. After a start the disk may still hold some of those that were dropped before.
+    /// Schedules a sweep and a report if a keyspace was dropped. Earlier drops count too after a restart, as their
+    /// records may remain on disk.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {
@@ -50,7 +51,7 @@ impl Node {
         }
     }
 
-    /// The disk has removed a part, or could not.
+    /// Handles the outcome of one batch: schedules the next batch, or a retry after an error.
     pub(super) fn swept(&mut self, now: MonoUs, outcome: MoveOutcome) {
         let retry_us = self.limits.move_retry_ms * 1_000;
         let sweep = &mut self.moves.sweep;

@@ -1,4 +1,4 @@
-//! One partition comes, another one goes: step by step, in a town of a few nodes. Under faults: `tests/sim`.
+//! Tests partition moves step by step in a small test cluster. `tests/sim` tests them under faults.
 
 use super::*;
 use crate::cluster::{Copies, Keyspace, Standing, Wish};
@@ -29,7 +29,7 @@ fn name(i: u64) -> String {
     format!("key {i}")
 }
 
-/// Three nodes that hold the same, and a fourth one that shall own its share.
+/// Three nodes with identical records, and a fourth node that has joined and owns nothing yet.
 fn growing() -> Town {
     growing_within(&limits())
 }
@@ -43,10 +43,10 @@ fn growing_within(limits: &Limits) -> Town {
     town
 }
 
-/// Longer than a change takes.
+/// A retention period that is longer than a ring change takes.
 const KEPT_MS: u64 = 60_000;
 
-/// Four nodes, of which three still have what the fourth owns now.
+/// Four nodes, of which three still retain the partitions that moved to the fourth.
 fn grown() -> Town {
     let mut town = growing_within(&Limits { move_keep_ms: KEPT_MS, ..limits() });
     for id in 1..=3 {
@@ -68,7 +68,7 @@ fn owners(town: &Town, key: &Key) -> Vec<NodeId> {
     town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all()
 }
 
-/// Who holds a record of `key`.
+/// The nodes that store a record of `key`.
 fn holders(town: &Town, key: &Key) -> Vec<NodeId> {
     town.nodes.keys().copied().filter(|id| !town.disk(id.0).record(key).is_empty()).collect()
 }
@@ -82,12 +82,12 @@ fn check_everything_is_where_it_belongs(town: &Town) {
     for (id, (node, disk)) in &town.nodes {
         assert_eq!(node.moves(), [], "{id}");
         let (said, is) = (disk.digests(|digests| digests.held()), disk.recomputed().held());
-        assert_eq!(said, is, "{id}: sums of what is not there");
+        assert_eq!(said, is, "{id}: the digests include dropped records");
     }
 }
 
 #[test]
-fn a_node_that_joins_fetches_its_share_and_the_others_drop_what_they_lost() {
+fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     let mut town = growing();
     town.lead();
     town.pass(10_000);
@@ -96,9 +96,10 @@ fn a_node_that_joins_fetches_its_share_and_the_others_drop_what_they_lost() {
     check_everything_is_where_it_belongs(&town);
 }
 
-/// Engines rewrite what lies around removed keys: each part of the disk once, if they go in order.
+/// Storage engines rewrite the data around deleted keys. Dropping in key order rewrites each part of the disk only
+/// once.
 #[test]
-fn a_disk_drops_one_partition_after_the_other_in_the_order_of_keys() {
+fn a_node_drops_partitions_one_at_a_time_in_key_order() {
     let mut town = growing();
     town.drops = Some(Vec::new());
     town.lead();
@@ -123,7 +124,7 @@ fn a_disk_drops_one_partition_after_the_other_in_the_order_of_keys() {
 }
 
 #[test]
-fn a_change_that_is_taken_back_moves_only_what_was_written_meanwhile() {
+fn a_reverted_change_transfers_only_newer_writes() {
     let mut town = grown();
     let key = (0..KEYS).map(|i| key(&name(i))).find(|key| owners(&town, key).contains(&NodeId(4))).unwrap();
     let value = Bytes::from_static(b"new");
@@ -137,7 +138,7 @@ fn a_change_that_is_taken_back_moves_only_what_was_written_meanwhile() {
     town.lead();
     town.pass(10_000);
     assert!(town.state.removed.contains_key(&NodeId(4)), "{:?}", town.state.change);
-    assert_eq!(received(&town) - before, 1, "the others were there");
+    assert_eq!(received(&town) - before, 1, "all other records were retained");
     town.nodes.remove(&NodeId(4));
     assert!((1..=3).all(|id| town.disk(id).record(&key).latest() == new));
     check_everything_is_where_it_belongs(&town);
@@ -146,20 +147,20 @@ fn a_change_that_is_taken_back_moves_only_what_was_written_meanwhile() {
 }
 
 #[test]
-fn what_others_own_goes_when_its_time_is_over_or_the_disk_is_full() {
+fn retained_partitions_are_dropped_after_their_period_or_if_the_disk_is_full() {
     let mut town = grown();
-    town.disk(1).fail(Some(StoreError::Full("no room".into())));
+    town.disk(1).fail(Some(StoreError::Full("no space".into())));
     town.pass(2_000);
     town.disk(1).fail(None);
     town.pass(3_000);
     let left: Vec<bool> = (1..=3).map(|id| town.nodes[&NodeId(id)].0.moves().is_empty()).collect();
-    assert_eq!(left, [true, false, false], "only the first one needed the room");
+    assert_eq!(left, [true, false, false], "only node 1 needed the space");
     town.pass(KEPT_MS);
     check_everything_is_where_it_belongs(&town);
 }
 
 #[test]
-fn a_node_that_leaves_hands_over_what_only_it_holds_and_says_so_last() {
+fn a_leaving_node_hands_over_its_records_before_it_is_removed() {
     let mut town = growing();
     town.lead();
     town.pass(10_000);
@@ -172,26 +173,26 @@ fn a_node_that_leaves_hands_over_what_only_it_holds_and_says_so_last() {
     assert!(town.state.removed.contains_key(&NodeId(4)), "{:?}", town.state.change);
     let latest = |id: &NodeId| town.disk(id.0).record(&lonely).latest().map(|written| written.0);
     let know = owners(&town, &lonely).iter().filter(|id| latest(id) == Some(9_000)).count();
-    assert!(know >= 2, "W owners at least hold what one alone had written");
-    assert!(holders(&town, &lonely).contains(&NodeId(4)), "nobody waits until it has removed what goes with it");
+    assert!(know >= 2, "at least W owners have the write that only node 4 had");
+    assert!(holders(&town, &lonely).contains(&NodeId(4)), "a leaving node does not drop its records");
 }
 
-/// A keyspace shall have another number of copies.
+/// Requests another replication factor for a keyspace.
 fn alter(town: &mut Town, keyspace: KeyspaceId, copies: u8) {
     let Copies { n, r, w } = Copies::usual(copies);
     let keyspace = Keyspace { n, r, w, ..town.state.keyspaces[&keyspace].clone() };
     town.apply(&Entry::AlterKeyspace { keyspace });
 }
 
-/// A write of some time ago that only node 4 has.
+/// Stores a write of an earlier epoch on node 4 only.
 fn write_alone(town: &Town, key: &Key, at: u64) {
     let version = Version { epoch: Epoch(town.state.epoch.0 - 3), ..version(4, at, Hlc(at), Some("v")) };
     let jobs = [WriteJob { fresh: false, ..job(key, version) }];
     assert_eq!(absorb(town.disk(4).ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
 }
 
-/// Node 4 owns all keys of [`LWW`] that are returned, and begins to drop those of [`FIRST`] in the same partitions, as
-/// that keyspace has fewer copies now. Disks are done when [`drops`] says so.
+/// Lowers the replication factor of [`FIRST`], so that node 4 starts to drop its records. Also returns keys of [`LWW`]
+/// that node 4 still owns in the same partitions. Drop jobs complete only when the test calls [`complete_drops`].
 fn narrowing() -> (Town, Vec<Key>) {
     let mut town = growing();
     town.lead();
@@ -211,7 +212,7 @@ fn narrowing() -> (Town, Vec<Key>) {
     (town, keys)
 }
 
-/// What nodes drop is done; of node 4 there is another part, unless it may drop `all`.
+/// Completes the pending drop jobs. Unless `all` is set, node 4's job reports that more records remain.
 fn drops(town: &mut Town, all: bool) {
     for (node, partition, mut done) in core::mem::take(town.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -227,16 +228,16 @@ fn check_that_owners_have(town: &Town, key: &Key, at: u64) {
 }
 
 #[test]
-fn a_node_that_leaves_while_it_drops_a_part_of_a_partition_hands_over_what_is_left_of_it() {
+fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     let (mut town, keys) = narrowing();
     town.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None });
     town.lead();
-    // It removes that in parts, and sees between them what else is there.
+    // Node 4 drops in batches, and surveys its disk between them.
     for _ in 0..100 {
         town.pass(100);
         drops(&mut town, false);
     }
-    assert!(town.state.members.contains_key(&NodeId(4)), "it is still at it");
+    assert!(town.state.members.contains_key(&NodeId(4)), "node 4 is still dropping");
     keys.iter().for_each(|key| write_alone(&town, key, 9_000));
     for _ in 0..200 {
         drops(&mut town, true);
@@ -247,7 +248,7 @@ fn a_node_that_leaves_while_it_drops_a_part_of_a_partition_hands_over_what_is_le
     check_that_owners_have(&town, first, 9_000);
 }
 
-/// Node 4 loses some of `keys` by a change that is due, while it drops something else.
+/// Runs a pending change that takes some of `keys` from node 4 during another drop. Checks that node 4 hands them over.
 fn check_that_what_is_lost_is_handed_over(mut town: Town, keys: &[Key]) {
     town.lead();
     for _ in 0..100 {
@@ -269,21 +270,21 @@ fn check_that_what_is_lost_is_handed_over(mut town: Town, keys: &[Key]) {
 }
 
 #[test]
-fn what_is_lost_while_something_else_is_dropped_is_handed_over_first() {
+fn a_partition_lost_during_another_drop_is_handed_over_first() {
     let (mut town, keys) = narrowing();
     town.join(5, &limits());
     check_that_what_is_lost_is_handed_over(town, &keys);
 }
 
 #[test]
-fn a_keyspace_that_gets_fewer_copies_while_another_one_is_dropped_is_handed_over_first() {
+fn a_keyspace_whose_n_is_lowered_during_another_drop_is_handed_over_first() {
     let (mut town, keys) = narrowing();
     alter(&mut town, LWW, 2);
     check_that_what_is_lost_is_handed_over(town, &keys);
 }
 
 #[test]
-fn a_node_that_was_never_accepted_hands_over_what_it_keeps_for_others_before_it_goes() {
+fn a_node_that_was_never_accepted_delivers_its_hints_before_it_leaves() {
     let mut town = growing();
     town.state.members.get_mut(&NodeId(4)).unwrap().standing = Standing::Joining;
     town.tell();
@@ -314,7 +315,7 @@ fn a_node_that_was_never_accepted_hands_over_what_it_keeps_for_others_before_it_
 }
 
 #[test]
-fn nothing_is_held_before_enough_old_owners_were_compared_with() {
+fn a_partition_is_not_cut_over_before_enough_old_owners_were_compared() {
     let mut town = growing();
     for (a, b) in [(4, 2), (4, 3)] {
         town.feed(NodeId(a), Input::Link { peer: NodeId(b), up: false });
@@ -326,7 +327,7 @@ fn nothing_is_held_before_enough_old_owners_were_compared_with() {
     assert_eq!(moves.len(), 12);
     assert!(moves.iter().all(|one| (one.way, one.compared, one.needed) == (Way::In, 1, 2)), "{moves:?}");
     let waits = |error: &Option<MoveError>| matches!(error, Some(MoveError::Unreachable(NodeId(2 | 3))));
-    assert!(moves.iter().all(|one| waits(&one.error)), "it says for whom it waits");
+    assert!(moves.iter().all(|one| waits(&one.error)), "the error names an unreachable owner");
     town.feed(NodeId(4), Input::Link { peer: NodeId(2), up: true });
     town.pass(10_000);
     assert_eq!(town.state.change, None);
@@ -334,9 +335,9 @@ fn nothing_is_held_before_enough_old_owners_were_compared_with() {
 }
 
 #[test]
-fn a_disk_that_takes_nothing_holds_nothing() {
+fn a_partition_is_not_cut_over_to_a_node_whose_disk_is_full() {
     let mut town = growing();
-    town.disk(4).fail(Some(StoreError::Full("no room".into())));
+    town.disk(4).fail(Some(StoreError::Full("no space".into())));
     town.lead();
     town.pass(10_000);
     assert!(town.state.change.as_ref().is_some_and(|change| change.waits.len() == 12));
@@ -347,9 +348,9 @@ fn a_disk_that_takes_nothing_holds_nothing() {
     check_everything_is_where_it_belongs(&town);
 }
 
-/// A partition that moves from some node to 4: a key in it, and who loses it.
+/// Returns a key of a partition that moves to node 4, and the node that loses the partition.
 fn moving(town: &Town) -> (Key, NodeId) {
-    let change = town.state.change.as_ref().expect("a change is under way");
+    let change = town.state.change.as_ref().expect("a change is in progress");
     let of = |i| {
         let key = key(&name(i));
         let tables = town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace);
@@ -364,7 +365,7 @@ fn moving(town: &Town) -> (Key, NodeId) {
 }
 
 #[test]
-fn an_owner_that_lost_a_partition_sends_whoever_asks_as_before_to_the_table_of_now() {
+fn a_former_owner_answers_reads_of_an_old_epoch_with_the_current_epoch() {
     let mut town = growing();
     town.lead();
     let (key, loser) = moving(&town);
@@ -388,7 +389,7 @@ fn an_owner_that_lost_a_partition_sends_whoever_asks_as_before_to_the_table_of_n
 }
 
 #[test]
-fn a_write_under_way_when_the_table_changes_is_written_to_both_tables() {
+fn a_write_in_flight_when_a_change_begins_gets_a_quorum_in_both_rings() {
     let mut town = growing();
     let value = Bytes::from_static(b"new");
     let ticket = Ticket(7);
@@ -402,13 +403,13 @@ fn a_write_under_way_when_the_table_changes_is_written_to_both_tables() {
     };
     let put = Request::new(Operation::Put { key: key.clone(), value });
     town.feed(coordinator, Input::Client { ticket, request: put });
-    // What it sent as before is answered by owners that know of the change.
+    // The write was sent under the old ring, but reaches the owners after they have applied the change.
     town.lead();
     let written = town.replies.iter().find_map(|(to, reply)| match reply {
         Ok(Answer::Written { written, .. }) if *to == ticket => Some(*written),
         _ => None,
     });
-    let written = written.expect("it is acknowledged");
+    let written = written.expect("the write is acknowledged");
     let tables = town.state.tables(key.place(PARTITION_BITS).partition, key.keyspace);
     let holds = |id: &&NodeId| town.disk(id.0).record(&key).latest() == Some(written);
     assert!(tables.old.iter().filter(holds).count() >= 2);
@@ -416,12 +417,12 @@ fn a_write_under_way_when_the_table_changes_is_written_to_both_tables() {
 }
 
 #[test]
-fn fewer_copies_are_dropped_where_they_are_too_many_and_fetched_again_when_there_shall_be_more() {
+fn lowering_n_drops_surplus_copies_and_raising_n_fetches_them_again() {
     let mut town = Town::new(&limits());
     for i in 0..KEYS {
         (1..=3).for_each(|id| town.write(id, &name(i), 10 + i));
     }
-    // Disks hear what they are told from now on.
+    // Send the cluster state to all nodes, so that their digests know each keyspace's replication factor.
     town.tell();
     for n in [2, 3, 1, 3] {
         alter(&mut town, LWW, n);
@@ -440,7 +441,7 @@ fn fewer_copies_are_dropped_where_they_are_too_many_and_fetched_again_when_there
 }
 
 #[test]
-fn a_damaged_record_that_only_others_own_is_removed_when_the_scrub_finds_it() {
+fn a_damaged_record_on_a_non_owner_is_removed_when_scrub_finds_it() {
     let mut town = Town::new(&limits());
     town.tell();
     alter(&mut town, LWW, 2);

@@ -1,4 +1,4 @@
-//! What the node does for its scrubber, and what it tells it.
+//! Connects the scrubber to the node: executes its actions and passes events to it.
 
 use super::fetch::FetchAnswer;
 use super::{Action, DiskFault, ScrubFigures, Scrubber};
@@ -12,7 +12,7 @@ use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
 use alloc::vec;
 
 impl Node {
-    /// Figures of scrubbing since the start.
+    /// Scrub statistics since this process started.
     #[must_use]
     pub fn scrub_figures(&self) -> ScrubFigures {
         self.scrub.figures()
@@ -23,7 +23,7 @@ impl Node {
         self.scrub.faults.iter()
     }
 
-    /// The scrubber, and what it may know of the rest of the node.
+    /// Borrows the scrubber together with the node state that it reads.
     fn scrubber(&mut self, now: Now) -> (&mut Scrubber, NodeContext<'_>) {
         let context = NodeContext {
             now,
@@ -36,7 +36,7 @@ impl Node {
         (&mut self.scrub, context)
     }
 
-    /// Does all scrubbing that is due.
+    /// Runs all scrub tasks that are due.
     pub(crate) fn scrub_tick(&mut self, step: &mut Step<'_>) {
         loop {
             let (scrubber, mut context) = self.scrubber(step.now);
@@ -74,14 +74,14 @@ impl Node {
         self.send(step, owner, Message::Read { tag, key, epoch, table, want: Want::Record });
     }
 
-    /// The answers of this peer may be lost, so it is asked again.
+    /// Resends the reads that `peer` has not answered, because its responses may have been lost.
     pub(crate) fn scrub_ask_again(&self, step: &mut Step<'_>, peer: NodeId) {
         for (tag, key) in self.scrub.unanswered_by(peer) {
             self.scrub_ask(step, peer, tag, key.clone());
         }
     }
 
-    /// Another owner says what it holds of a damaged record.
+    /// Handles another owner's response with its copy of a damaged record.
     pub(crate) fn scrub_answered(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, outcome: ReadOutcome) {
         let (scrubber, mut context) = self.scrubber(step.now);
         let answer = FetchAnswer { tag, from, outcome };
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// The disk has ended a job of the scrubber.
+    /// Handles the outcome of a scrub job on the disk.
     pub(crate) fn scrubbed(&mut self, step: &mut Step<'_>, job: JobId, outcome: ScrubOutcome) {
         let (scrubber, context) = self.scrubber(step.now);
         if let Some(action) = scrubber.job_ended(&context, job, outcome) {
@@ -99,19 +99,19 @@ impl Node {
         self.scrub_tick(step);
     }
 
-    /// The ring or the keyspaces may have changed.
+    /// Updates the scrubber after the ring or the keyspaces may have changed.
     pub(crate) fn scrub_cluster(&mut self, step: &Step<'_>) {
         let (scrubber, mut context) = self.scrubber(step.now);
         scrubber.cluster_changed(&mut context);
     }
 
-    /// An operator wants this partition read now; `None`: all partitions of this node.
+    /// Starts an operator's scrub of one partition, or of all partitions of this node if `None`.
     pub(crate) fn scrub_requested(&mut self, step: &mut Step<'_>, partition: Option<PartitionId>) {
         self.scrub.request(partition);
         self.scrub_tick(step);
     }
 
-    /// A client's read or write met a damaged record.
+    /// Schedules a check of the bucket in which a client's read or write hit a damaged record.
     pub(crate) fn scrub_met(&mut self, step: &mut Step<'_>, key: &Key) {
         if !self.scrub.is_known_damaged(key) {
             self.scrub.suspect(key.place(self.state.partition_bits));
@@ -119,7 +119,7 @@ impl Node {
         }
     }
 
-    /// A partition was compared with another owner in all its epochs.
+    /// Reports to the scrubber that all epochs of a partition were compared with another owner.
     pub(crate) fn scrub_compared(&mut self, step: &Step<'_>, partition: PartitionId, owner: NodeId) {
         let (scrubber, context) = self.scrubber(step.now);
         scrubber.compared(&context, partition, owner);

@@ -1,17 +1,17 @@
-//! What was found wrong on this node's disk.
+//! Keeps the latest disk faults that scrub found, for status pages.
 
 use crate::model::id::Place;
 use alloc::collections::VecDeque;
 
-/// Faults that are kept for status pages.
+/// The number of faults that are kept for status pages.
 const FAULTS_KEPT: usize = 16;
 
-/// What is wrong with a place on the disk.
+/// The kind of corruption that scrub found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultKind {
     /// A record fails its checksum.
     Damaged,
-    /// Records of a bucket are not those that were written, although each can be read.
+    /// A bucket's records pass their checksums, but don't match the digests of what was written.
     Altered,
     /// The storage engine can't read the bucket, because one of its files is damaged.
     Unreadable,
@@ -29,18 +29,17 @@ impl FaultKind {
     }
 }
 
-/// Data on this node's disk that is not what was written.
+/// Corruption that was found on this node's disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskFault {
-    /// The bucket that holds it.
+    /// The bucket with the corrupt data.
     pub place: Place,
     /// [`crate::index::digest::key_hash`] of the record's engine key; `None` if the record is not known.
     pub key: Option<u64>,
-    /// What is wrong.
     pub kind: FaultKind,
-    /// When it was found, Unix milliseconds.
+    /// When the fault was found, in Unix milliseconds.
     pub found_ms: u64,
-    /// When it was replaced by what the other owners hold, Unix milliseconds; `None`: not yet.
+    /// When the data was restored from the other owners, in Unix milliseconds; `None`: not yet.
     pub mended_ms: Option<u64>,
 }
 
@@ -53,7 +52,7 @@ impl Faults {
         self.0.iter()
     }
 
-    /// Adds a fault. False: it is there already, and not repaired yet.
+    /// Adds a fault. Returns false if the same fault is already listed and not restored yet.
     pub(super) fn add(&mut self, fault: DiskFault) -> bool {
         let is_same = |known: &DiskFault| DiskFault { found_ms: fault.found_ms, ..*known } == fault;
         if self.0.iter().any(is_same) {
@@ -66,7 +65,7 @@ impl Faults {
         true
     }
 
-    /// The faults that match are repaired since `now_ms`.
+    /// Marks the matching faults as restored at `now_ms`.
     pub(super) fn repaired(&mut self, now_ms: u64, matches: impl Fn(&DiskFault) -> bool) {
         for fault in self.0.iter_mut().filter(|fault| fault.mended_ms.is_none() && matches(fault)) {
             fault.mended_ms = Some(now_ms);

@@ -1,4 +1,4 @@
-//! Asks the other owners what they hold of a damaged record, and replaces the record by that.
+//! Restores a damaged record: reads it from all other owners, and stores the merged result.
 
 use super::{Action, Scrubber};
 use crate::model::id::{Key, NodeId};
@@ -12,25 +12,25 @@ use crate::replica;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// Damaged records that the other owners are asked about at the same time.
+/// Maximum number of damaged records that are fetched concurrently.
 pub(super) const FETCHES_MAX: usize = 8;
 
-/// A question to the other owners about a damaged record.
+/// A read of a damaged record from the other owners.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) key: Key,
     /// Owners that have not answered yet.
     unanswered: BTreeSet<NodeId>,
-    /// What the others answered.
+    /// The records that the owners have returned.
     found: Vec<Record>,
-    /// An owner that serves reads has answered. The others may still have to copy the partition: that they hold nothing
-    /// of the record does not prove that there is nothing.
+    /// An owner that serves reads has responded. Other owners may still be fetching the partition, so their empty
+    /// responses don't prove that the record is absent.
     is_reliable: bool,
-    /// When the question is given up.
+    /// When the fetch times out.
     pub(super) deadline: MonoUs,
 }
 
-/// An owner's answer.
+/// An owner's response to a [`Fetch`].
 #[derive(Debug)]
 pub(super) struct FetchAnswer {
     pub(super) tag: Tag,
@@ -39,27 +39,28 @@ pub(super) struct FetchAnswer {
 }
 
 impl Scrubber {
-    /// Whether an answer with this tag belongs to a damaged record.
+    /// Whether a response with this tag belongs to the fetch of a damaged record.
     pub(crate) fn is_fetching(&self, tag: Tag) -> bool {
         self.fetches.contains_key(&tag)
     }
 
-    /// The questions that `peer` has not answered.
+    /// The fetches that `peer` has not answered.
     pub(super) fn unanswered_by(&self, peer: NodeId) -> impl Iterator<Item = (Tag, &Key)> {
         let waits = move |(_, fetch): &(&Tag, &Fetch)| fetch.unanswered.contains(&peer);
         self.fetches.iter().filter(waits).map(|(tag, fetch)| (*tag, &fetch.key))
     }
 
-    /// Asks the other owners about the first damaged record.
+    /// Starts to fetch the first queued damaged record from the other owners.
     pub(super) fn start_fetch(&mut self, node: &mut NodeContext<'_>) -> Option<Action> {
         let key = self.damaged.pop_front()?.key;
         if node.state.is_dropped(key.keyspace) {
-            // No owner has it any more.
+            // The keyspace was dropped, so no owner has the record.
             return Some(self.disk_job(node, ScrubWork::Mend { key, record: Record::default() }));
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.tables(partition, key.keyspace).all();
-        // A dead owner never answers, and a partition with a damaged record can't move: this node would wait for ever.
+        // Skip dead owners: they never respond, and a partition with a damaged record can't move, so the wait would
+        // never end.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -82,7 +83,7 @@ impl Scrubber {
         Some(Action::Fetch { tag, owners: others, key })
     }
 
-    /// Gives a question up, and repeats it after a pause.
+    /// Aborts a fetch, and retries it after a pause.
     pub(super) fn give_up_fetch(&mut self, node: &NodeContext<'_>, tag: Tag) {
         if let Some(fetch) = self.fetches.remove(&tag) {
             self.fetch_later(node, fetch.key);
@@ -93,7 +94,7 @@ impl Scrubber {
         self.add_damaged(key, node.now.mono_us + node.limits.hint_retry_ms * 1_000);
     }
 
-    /// Another owner answers. After the last answer the disk replaces the record.
+    /// Handles an owner's response. After the last response, returns the disk job that restores the record.
     pub(super) fn fetch_answered(
         &mut self,
         node: &mut NodeContext<'_>,
@@ -109,7 +110,7 @@ impl Scrubber {
                 fetch.is_reliable |= serves_reads;
                 fetch.found.push(record);
             }
-            // The same record is damaged there: that owner has nothing to give.
+            // The record is damaged on that owner too, so there is no copy to wait for.
             ReadOutcome::Refused(Refused::DamagedRecord) => {
                 fetch.is_reliable |= serves_reads;
                 fetch.unanswered.remove(&from);
@@ -126,8 +127,8 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // If no reliable owner answered and nothing was found, the record stays damaged, and reads report it. The next
-        // pass asks again.
+        // If no owner that serves reads responded and no copy was found, the record stays damaged, and reads report
+        // that. The next pass retries.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Mend { key, record }))
     }

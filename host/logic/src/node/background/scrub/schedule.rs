@@ -1,4 +1,4 @@
-//! What the scrubber does, and when.
+//! Schedules the tasks of the scrubber.
 
 use super::fetch::FETCHES_MAX;
 use super::{Action, Pass, Scrubber};
@@ -12,26 +12,26 @@ use crate::protocol::message::Tag;
 
 #[derive(Debug)]
 enum Task {
-    /// Give up a question that not all owners have answered in time.
+    /// Abort a fetch that not all owners have answered in time.
     GiveUpFetch(Tag),
-    /// Ask the other owners about the first damaged record.
+    /// Fetch the first queued damaged record from the other owners.
     StartFetch,
     /// Compare a partition, because it holds distrusted records.
     Compare(PartitionId),
-    /// Compare the next repaired record, because all writes that it may lack have ended.
+    /// Compare the partition of the next restored record, because all writes that the record may lack have ended.
     CompareRepaired,
-    /// Tell the disk which repaired records are complete.
+    /// Mark restored records as complete in the store.
     TrustComplete,
-    /// Make sure that the first suspect bucket is damaged.
+    /// Check whether the first suspect bucket is really damaged.
     CheckSuspect,
-    /// Read the records from this place on.
+    /// Scan records, starting at this bucket.
     Look(Place),
-    /// Begin to read all records of this node.
+    /// Start a scan of all records of this node.
     StartPass,
 }
 
 impl Scrubber {
-    /// All that scrubbing has to do. Of the tasks that are due, the first in the list is done first.
+    /// All pending scrub tasks. Of those that are due, the first in the list runs first.
     fn agenda(&self, limits: &Limits) -> impl Iterator<Item = Due<Task>> {
         let late = self.fetches.iter().map(|(tag, fetch)| Due { at: fetch.deadline, task: Task::GiveUpFetch(*tag) });
         let has_room = self.fetches.len() < FETCHES_MAX;
@@ -39,7 +39,7 @@ impl Scrubber {
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
-        // They are in the order in which their writes end.
+        // Restored records are sorted by `writes_end`.
         let repaired = self.repaired.iter().find(|repaired| !repaired.is_compared);
         let compare_repaired = repaired.map(|r| Due { at: r.writes_end, task: Task::CompareRepaired });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
@@ -47,7 +47,8 @@ impl Scrubber {
         late.chain(fetch).chain(compare).chain(compare_repaired).chain(trust).chain(read)
     }
 
-    /// What the disk reads next: what is suspect, what an operator asked for, the pass. It reads one thing at a time.
+    /// The next disk read, by priority: suspect buckets, an operator's request, the periodic pass. Only one read runs
+    /// at a time.
     fn next_read(&self, limits: &Limits) -> Option<Due<Task>> {
         if self.jobs.values().any(|work| matches!(work, ScrubWork::Look { .. } | ScrubWork::Check { .. })) {
             return None;
@@ -66,12 +67,12 @@ impl Scrubber {
         }
     }
 
-    /// When [`Self::poll`] has something to do.
+    /// When [`Self::poll`] must run next.
     pub(crate) fn next_wake(&self, limits: &Limits) -> Option<MonoUs> {
         agenda::next_wake(self.agenda(limits))
     }
 
-    /// Does what is due, up to the next action that the node has to carry out. `None`: nothing more is due now.
+    /// Runs due tasks until one yields an action for the node to execute. `None`: no more tasks are due.
     pub(super) fn poll(&mut self, node: &mut NodeContext<'_>) -> Option<Action> {
         while let Some(task) = self.next_due(node) {
             let action = self.start(node, task);

@@ -1,4 +1,5 @@
-//! A disk that lies is found by the schedule, by an operator and by clients, and the other owners mend it.
+//! Tests that periodic scrubs, requested scrubs and client reads find corruption, and that the other owners restore the
+//! data.
 
 use super::*;
 use crate::cluster::Standing;
@@ -19,12 +20,12 @@ use crate::testing::{PARTITION_BITS, Rules, job, key, version};
 
 const KEYS: u64 = 60;
 
-/// Nothing but a scrub can mend anything here before long.
+/// Disables periodic anti-entropy and scrub, so that only the scrub under test repairs records.
 fn limits() -> Limits {
     Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, ..Limits::default() }
 }
 
-/// Three owners that hold the same.
+/// Three owners with identical records.
 fn equal(limits: &Limits) -> Town {
     let town = Town::new(limits);
     for i in 0..KEYS {
@@ -59,7 +60,7 @@ fn holds_all(town: &Town, id: u64) -> bool {
 }
 
 #[test]
-fn the_schedule_looks_at_every_record_once_in_a_period() {
+fn the_periodic_scrub_reads_every_record_once_per_period() {
     let mut town = equal(&Limits { scrub_period_ms: 60_000, ..limits() });
     town.pass(61_000);
     let seen = figures(&town, 2);
@@ -71,7 +72,7 @@ fn the_schedule_looks_at_every_record_once_in_a_period() {
 }
 
 #[test]
-fn a_pass_reads_no_faster_than_it_may() {
+fn a_pass_respects_the_rate_limit() {
     let mut town = equal(&Limits { scrub_bytes_per_second: 4 << 10, ..limits() });
     town.nodes.get_mut(&NodeId(2)).unwrap().0.scrub.next_pass = 0;
     town.pass(8_000);
@@ -80,7 +81,7 @@ fn a_pass_reads_no_faster_than_it_may() {
     assert!((7..=10).contains(&done), "{done} partitions");
     town.pass(10_000);
     assert_eq!((figures(&town, 2).passes, figures(&town, 2).records), (1, KEYS));
-    // Without a rate it looks only when it is asked to.
+    // With a rate of zero, the node scrubs only on request.
     let mut town = equal(&Limits { scrub_bytes_per_second: 0, scrub_period_ms: 1_000, ..limits() });
     town.pass(10_000);
     assert_eq!(figures(&town, 2).records, 0);
@@ -89,7 +90,7 @@ fn a_pass_reads_no_faster_than_it_may() {
 }
 
 #[test]
-fn a_damaged_record_is_named_and_fetched_from_the_other_owners() {
+fn a_damaged_record_is_reported_and_restored_from_the_other_owners() {
     let mut town = equal(&limits());
     town.disk(2).damage(&key("key 7"));
     town.disk(2).restart();
@@ -108,7 +109,7 @@ fn a_damaged_record_is_named_and_fetched_from_the_other_owners() {
 }
 
 #[test]
-fn it_waits_until_every_other_owner_can_tell() {
+fn a_restore_waits_until_every_other_owner_responds() {
     let mut town = equal(&limits());
     town.disk(2).damage(&key("key 7"));
     town.disk(2).restart();
@@ -131,14 +132,14 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
         town.disk(id).restart();
         scrub(&mut town, id);
     }
-    // The one that is mended first tells the other nothing until it can be sure of what it holds.
+    // The owner that is restored first refuses reads of the record until it is sure that no write is missing.
     town.pass(180_000);
     assert!([2, 3].iter().all(|id| holds_all(&town, *id)) && town.are_equal());
 }
 
-/// Otherwise nobody could fetch the partition from here, and the dead one's place could never be filled.
+/// Otherwise no node could fetch the partition from this owner, and the dead owner could never be replaced.
 #[test]
-fn nobody_waits_for_what_a_dead_owner_held() {
+fn a_restore_does_not_wait_for_a_dead_owner() {
     let mut town = equal(&limits());
     town.disk(2).damage(&key("key 7"));
     town.disk(2).restart();
@@ -156,7 +157,7 @@ fn nobody_waits_for_what_a_dead_owner_held() {
 }
 
 #[test]
-fn a_client_that_meets_a_damaged_record_gets_its_answer_and_has_it_mended() {
+fn a_read_that_hits_a_damaged_record_succeeds_and_triggers_a_restore() {
     let mut town = equal(&limits());
     town.disk(2).damage(&key("key 7"));
     town.disk(2).restart();
@@ -172,7 +173,7 @@ fn a_client_that_meets_a_damaged_record_gets_its_answer_and_has_it_mended() {
     assert_eq!(figures(&town, 2).mended, 1);
 }
 
-/// A write that node 2 had counted was still on its way to the others when the damage was found and mended.
+/// A cluster where node 2 restored a record while a write that it had acknowledged was still in flight to the others.
 fn mended_too_soon() -> Town {
     let mut town = equal(&limits());
     town.write(2, "key 7", 500);
@@ -182,11 +183,11 @@ fn mended_too_soon() -> Town {
     town.pass(1_000);
     assert_eq!(figures(&town, 2).mended, 1);
     town.write(1, "key 7", 500);
-    assert!(!holds_all(&town, 2), "nobody could tell");
+    assert!(!holds_all(&town, 2), "no other owner had the write yet");
     town
 }
 
-/// What node 2 answers another owner.
+/// Returns node 2's response when another owner reads "key 7".
 fn ask(town: &mut Town) -> ReadOutcome {
     let (clock, epoch) = (Hlc::from_ms(town.now.wall_ms).into(), town.state.epoch);
     let (table, want) = (town.state.table_digest(), Want::Record);
@@ -197,28 +198,28 @@ fn ask(town: &mut Town) -> ReadOutcome {
 }
 
 #[test]
-fn a_mended_record_is_read_only_when_no_write_that_had_counted_can_be_missing() {
+fn a_restored_record_is_served_only_when_no_acknowledged_write_can_be_missing() {
     let mut town = mended_too_soon();
-    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "it would not be in a quorum's answer");
+    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "a read quorum could miss the write");
     town.pass(55_000);
-    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "that write may still be answered");
+    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "the write may still be in flight");
     town.pass(60_000);
     assert!(holds_all(&town, 2));
     assert_eq!(ask(&mut town), ReadOutcome::Record(town.disk(1).record(&key("key 7"))));
 }
 
 #[test]
-fn a_start_makes_nobody_sure_of_a_mended_record() {
+fn a_restart_does_not_make_a_restored_record_readable_early() {
     let mut town = mended_too_soon();
     town.start_again(2, &limits());
-    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "the disk remembers");
+    assert_eq!(ask(&mut town), ReadOutcome::Refused(Refused::Busy), "the store lists the record");
     town.pass(120_000);
     assert_eq!(ask(&mut town), ReadOutcome::Record(town.disk(1).record(&key("key 7"))));
     town.start_again(2, &limits());
-    assert_eq!(ask(&mut town), ReadOutcome::Record(town.disk(1).record(&key("key 7"))), "it was told to forget");
+    assert_eq!(ask(&mut town), ReadOutcome::Record(town.disk(1).record(&key("key 7"))), "the mark was cleared");
 }
 
-/// Whole and readable, and not what was written: the dot's value is another one.
+/// Simulates silent corruption: stores a record with a valid checksum, the same dot and another value.
 fn exchange(town: &Town, id: u64, name: &Key) {
     let right = town.disk(id).record(name).versions()[0].clone();
     let value = bytes::Bytes::from_static(b"lie");
@@ -233,23 +234,23 @@ fn exchange(town: &Town, id: u64, name: &Key) {
 }
 
 #[test]
-fn a_record_that_the_disk_exchanged_for_another_one_is_replaced() {
+fn a_silently_corrupted_record_is_restored() {
     let mut town = equal(&limits());
     let name = key("key 7");
     exchange(&town, 2, &name);
-    assert!(!holds_all(&town, 2) && town.are_equal(), "the sums know nothing of it");
+    assert!(!holds_all(&town, 2) && town.are_equal(), "the digests don't show the corruption");
     scrub(&mut town, 2);
     town.pass(1_000);
     assert!(holds_all(&town, 2) && town.are_equal());
     let [fault] = faults(&town, 2)[..] else { panic!("{:?}", faults(&town, 2)) };
     assert_eq!((fault.place, fault.key, fault.kind), (name.place(PARTITION_BITS), None, FaultKind::Altered));
     assert!(fault.mended_ms.is_some() && town.nodes[&NodeId(2)].0.scrub.distrusted.is_empty());
-    // And the others never believed it.
+    // The corrupt value never spread to the other owners.
     assert!([1, 3].iter().all(|id| holds_all(&town, *id) && faults(&town, *id).is_empty()));
 }
 
 #[test]
-fn a_comparison_that_had_begun_before_a_lie_was_found_proves_nothing() {
+fn a_comparison_that_started_before_corruption_was_found_does_not_count() {
     let place = |i: &u64| key(&format!("key {i}")).place(PARTITION_BITS);
     let (first, second) = (0..KEYS)
         .flat_map(|i| (0..i).map(move |j| (i, j)))
@@ -273,7 +274,7 @@ fn a_comparison_that_had_begun_before_a_lie_was_found_proves_nothing() {
 }
 
 #[test]
-fn what_the_disk_lost_comes_back_when_its_owners_can_be_reached() {
+fn lost_records_are_restored_when_the_other_owners_are_reachable() {
     let mut town = equal(&limits());
     for i in 0..20 {
         let key = key(&format!("key {i}")).engine_key(PARTITION_BITS).into();

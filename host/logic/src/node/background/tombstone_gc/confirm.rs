@@ -1,5 +1,7 @@
-//! What an owner does before it confirms a partition: it compares it with each other owner that has heard of the
-//! closing as well, all epochs in one go, and makes what it holds then survive a power cut.
+//! Confirms partitions to the epoch log, so that their GC watermarks can advance.
+//!
+//! An owner compares the partition, all epochs in one session, with each other owner that has also closed the epoch. It
+//! then flushes its store and proposes `Confirm`.
 
 use super::For;
 use crate::cluster::{CONFIRM_MAX, Entry};
@@ -13,35 +15,35 @@ use crate::replica::sync::End;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// How far one partition is.
+/// The progress of one partition's confirmation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// For its turn, or for an owner that can't be reached.
+    /// The partition waits for a free session, or for an unreachable owner.
     #[default]
     Waiting,
-    /// With that owner.
+    /// A comparison with this owner is in progress.
     Comparing(NodeId),
-    /// With all of them: to be made durable, and said.
+    /// The partition was compared with all other owners, and waits for the flush and the `Confirm` entry.
     Compared,
 }
 
-/// A partition of this node's that is to be confirmed.
+/// A partition that this node has to confirm.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// Up to this closing; zero: it has not begun.
+    /// The closed epoch that is being confirmed; zero: the comparisons have not started.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
-    /// Its place among those that are due.
+    /// The time under which the partition is listed in `TombstoneGc::due`.
     due: MonoUs,
 }
 
 impl Node {
-    /// Which partitions are to be confirmed.
+    /// Recomputes the partitions that this node has to confirm, after the cluster state has changed.
     pub(super) fn confirm_cluster(&mut self, step: &Step<'_>) {
         let now = step.now.mono_us;
         if self.gc.changes != self.state.changes {
-            // Whoever looked before it began looked at other owners.
+            // A ring change has begun, so earlier comparisons may have been with other owners and don't count.
             self.gc.changes = self.state.changes;
             for partition in self.gc.confirming.keys().copied().collect::<Vec<_>>() {
                 self.unconfirm(partition);
@@ -61,7 +63,8 @@ impl Node {
         }
     }
 
-    /// Whether the next seal of a partition waits for this node's word, and it may say it.
+    /// Whether the partition's GC watermark waits for this node's confirmation, and no move or former owner blocks
+    /// that.
     fn waits_for_me(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
         let is_mine = state.sealers(partition).contains(&me) && !state.is_moving(partition);
@@ -69,7 +72,7 @@ impl Node {
         is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
     }
 
-    /// From the start, after a pause.
+    /// Restarts a partition's confirmation after a pause.
     fn confirm_anew(&mut self, now: MonoUs, partition: PartitionId) {
         self.unconfirm(partition);
         self.gc.confirming.insert(partition, Confirming::default());
@@ -85,7 +88,7 @@ impl Node {
         gc.held.remove(&partition);
     }
 
-    /// When what was compared is made durable: as soon as no comparison goes on, or after a pause.
+    /// When to flush the compared partitions: as soon as no comparison is running, or after `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.ripe.is_empty() || gc.flushing {
@@ -109,7 +112,7 @@ impl Node {
         self.gc.due.first().copied().filter(|_| may_begin)
     }
 
-    /// Compares the partitions that are due, as long as more comparisons may begin.
+    /// Compares the partitions that are due, as long as sessions are free.
     pub(super) fn confirm_due(&mut self, step: &mut Step<'_>) {
         while let Some((at, partition)) = self.next_to_confirm().filter(|(at, _)| *at <= step.now.mono_us) {
             self.gc.due.remove(&(at, partition));
@@ -159,16 +162,17 @@ impl Node {
         let closed = one.closed;
         one.phase = Phase::Comparing(node);
         if !self.sync_move(step, (partition, node), Mover::Seal(closed)) {
-            // That pair is compared in its turn just now.
+            // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
             self.put_off_confirming(now, partition, true);
         }
     }
 
-    /// A comparison has ended; without an end it was lost, or its epoch is over.
+    /// Handles the end of a comparison for tombstone GC. `end` is `None` after a timeout, a lost connection or an epoch
+    /// change.
     pub(crate) fn seal_compared(&mut self, step: &Step<'_>, (partition, node): Pair, end: Option<End>) {
         let now = step.now.mono_us;
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
-        // It may be one of before a change.
+        // The comparison may have started before a ring change.
         if one.phase != Phase::Comparing(node) {
             return;
         }
@@ -187,12 +191,12 @@ impl Node {
         }
     }
 
-    /// What was compared is durable, or not.
+    /// Handles the outcome of the flush of compared partitions. `done` is false if the flush failed.
     pub(super) fn confirm_flushed(&mut self, now: MonoUs, partitions: Vec<(PartitionId, Epoch)>, done: bool) {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // It may have begun anew meanwhile.
+            // The confirmation may have restarted during the flush.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }
@@ -205,11 +209,11 @@ impl Node {
         self.says_soon(now);
     }
 
-    /// What this node confirms, of the earliest closing.
+    /// The `Confirm` entry for the flushed partitions with the earliest closed epoch.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.held.clone() {
-            // What the disk holds may be less than what was compared.
+            // If scrub found corruption after the comparison, the disk may lack records that were compared.
             if self.scrub.may_lack_writes_in(partition, bits) {
                 self.confirm_anew(now, partition);
             }

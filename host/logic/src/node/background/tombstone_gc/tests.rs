@@ -1,4 +1,4 @@
-//! One deletion from its epoch to its purge, in a town of a few nodes. Under faults: `tests/sim`.
+//! Follows a delete from its epoch to its purge in a small test cluster. `tests/sim` tests tombstone GC under faults.
 
 use super::*;
 use crate::model::context::Context;
@@ -17,7 +17,7 @@ fn limits() -> Limits {
     Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, seals: true, move_keep_ms: 0, ..Limits::default() }
 }
 
-/// Epochs end, and time passes for what follows.
+/// Advances the epoch `count` times, and runs the cluster for a second after each.
 fn epochs(town: &mut Town, count: u64) {
     for _ in 0..count {
         town.apply(&Entry::Advance);
@@ -25,7 +25,7 @@ fn epochs(town: &mut Town, count: u64) {
     }
 }
 
-/// Three nodes that have left the epochs behind in which nobody could speak of them.
+/// Three nodes that have run for enough epochs to report `Drained`.
 fn town() -> Town {
     let mut town = Town::new(&limits());
     epochs(&mut town, 4);
@@ -40,14 +40,14 @@ fn delete(town: &mut Town, name: &str) {
     town.pass(1_000);
 }
 
-/// Who holds a record of that key.
+/// The nodes that store a record of the key.
 fn holders(town: &Town, name: &str) -> Vec<u64> {
     let ids = town.nodes.keys().map(|id| id.0);
     ids.filter(|id| !town.disk(*id).record(&key(name)).is_empty()).collect()
 }
 
 #[test]
-fn what_is_deleted_in_one_epoch_is_gone_soon_after_the_second_one_after_it_has_begun() {
+fn a_tombstone_is_purged_two_epochs_after_the_delete() {
     let mut town = town();
     delete(&mut town, "k");
     epochs(&mut town, 1);
@@ -65,7 +65,7 @@ fn what_is_deleted_in_one_epoch_is_gone_soon_after_the_second_one_after_it_has_b
 }
 
 #[test]
-fn a_tombstone_that_one_owner_lacks_reaches_it_before_the_partition_is_sealed() {
+fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
     let mut town = town();
     let (epoch, stamp) = (town.state.epoch, Hlc::from_ms(town.now.wall_ms));
     let jobs = |stamp, value: Option<&str>| {
@@ -76,14 +76,14 @@ fn a_tombstone_that_one_owner_lacks_reaches_it_before_the_partition_is_sealed() 
         assert!(absorb(town.disk(id).ports(&Rules::Work), &jobs(stamp.0, Some("old"))).0[0].is_held());
     }
     assert!(absorb(town.disk(2).ports(&Rules::Work), &jobs(stamp.0 + 1, None)).0[0].is_held());
-    // Clocks that stood still as nobody said anything have passed that stamp one epoch later.
+    // The clocks of idle nodes don't advance, so they pass the tombstone's timestamp one epoch later.
     epochs(&mut town, 4);
     town.pass(5_000);
     assert_eq!(holders(&town, "k"), []);
 }
 
 #[test]
-fn a_node_that_is_away_holds_up_the_seal_and_says_its_word_when_it_is_back() {
+fn a_node_that_is_down_blocks_tombstone_gc_until_it_is_back() {
     let mut town = town();
     let away = town.nodes.remove(&NodeId(3)).unwrap();
     for id in [1, 2].map(NodeId) {
@@ -106,7 +106,7 @@ fn a_node_that_is_away_holds_up_the_seal_and_says_its_word_when_it_is_back() {
 }
 
 #[test]
-fn late_copies_of_what_is_closed_are_refused_and_fresh_writes_are_stamped_above_it() {
+fn late_copies_of_closed_epochs_are_refused_and_new_writes_need_later_timestamps() {
     let mut town = town();
     epochs(&mut town, 2);
     let closed = town.state.closed();
@@ -122,7 +122,7 @@ fn late_copies_of_what_is_closed_are_refused_and_fresh_writes_are_stamped_above_
             Message::Written { tag: Tag(7), outcome } => Some(outcome),
             _ => None,
         };
-        answers.filter_map(outcome).next_back().expect("it is answered")
+        answers.filter_map(outcome).next_back().expect("node 1 responds")
     };
     let of = |epoch, stamp| Version { epoch, ..version(2, 9, stamp, Some("late")) };
     let refused = WriteOutcome::Refused(Refused::Closed);
@@ -134,13 +134,13 @@ fn late_copies_of_what_is_closed_are_refused_and_fresh_writes_are_stamped_above_
 }
 
 #[test]
-fn a_hint_of_an_epoch_keeps_its_keeper_from_being_drained_of_it() {
+fn a_node_is_not_drained_of_an_epoch_while_it_keeps_a_hint_of_it() {
     let mut town = town();
     let (epoch, stamp) = (town.state.epoch, Hlc::from_ms(town.now.wall_ms));
-    let version = Version { epoch, ..version(1, 9, stamp, Some("owed")) };
+    let version = Version { epoch, ..version(1, 9, stamp, Some("hinted")) };
     let Version { dot, written, .. } = version;
     let partition = key("k").place(PARTITION_BITS).partition;
-    // Nobody can be reached under that id, so it stays.
+    // No node has this id, so the hint is never delivered.
     let id = crate::protocol::job::HintId { owner: NodeId(9), partition, epoch, written, dot };
     let kept = crate::protocol::job::Hint { id, key: key("k"), version, past: Context::default(), counted: true };
     let work = |work| [crate::protocol::job::HintJob { job: JobId(1), work }];
@@ -154,7 +154,7 @@ fn a_hint_of_an_epoch_keeps_its_keeper_from_being_drained_of_it() {
 }
 
 #[test]
-fn a_partition_that_moved_is_sealed_when_whoever_had_it_is_rid_of_it() {
+fn a_moved_partitions_watermark_advances_after_former_owners_dropped_it() {
     let mut town = town();
     delete(&mut town, "k");
     town.join(4, &limits());
@@ -171,7 +171,7 @@ fn a_partition_that_moved_is_sealed_when_whoever_had_it_is_rid_of_it() {
 }
 
 #[test]
-fn deletions_are_stamped_above_what_is_closed_and_purged_after_clocks_were_set_back() {
+fn deletes_get_timestamps_above_the_closed_clock_after_clocks_were_set_back() {
     let mut town = town();
     let closed = town.state.closed().clock;
     town.now.wall_ms -= 7_200_000;
