@@ -1,4 +1,4 @@
-//! Parts of a node in one process.
+//! Integration tests that run parts of a node in one process.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 mod epoch_log;

@@ -1,4 +1,4 @@
-//! openraft's own suite for storage, over every engine.
+//! Runs openraft's storage test suite on every storage engine.
 
 use mks::cluster::epoch_log::storage::{LogStore, Machine, TypeConfig};
 use mks_logic::port::{Store, StoreError};
@@ -30,7 +30,7 @@ fn open(engine: Engine, directory: &TempDir) -> Arc<dyn Store> {
 }
 
 #[test]
-fn raft_keeps_its_promises_on_every_engine() {
+fn every_engine_passes_the_openraft_storage_suite() {
     for &engine in BUILT {
         std::println!("{engine}");
         Suite::test_all(Builder(engine)).unwrap_or_else(|error| panic!("{engine}: {error}"));
@@ -60,7 +60,7 @@ mod reopened {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn what_raft_stored_is_there_after_a_restart() {
+    async fn raft_state_survives_a_restart() {
         for &engine in BUILT.iter().filter(|engine| **engine != Engine::Memory) {
             let directory = tempfile::tempdir().unwrap();
             {
@@ -92,7 +92,7 @@ mod reopened {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_follower_that_is_far_behind_is_not_sent_more_than_it_takes() {
+    async fn a_batch_of_entries_for_a_lagging_follower_is_limited_in_size() {
         let directory = tempfile::tempdir().unwrap();
         let mut log = LogStore::open(open(Engine::Memory, &directory)).await.unwrap();
         let large = |index| {

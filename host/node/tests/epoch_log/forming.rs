@@ -1,3 +1,5 @@
+//! Tests how a cluster forms, and how it forms again after restarts and address changes.
+
 use super::net::{Cluster, address, memory, wait};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -36,7 +38,7 @@ async fn five_nodes_started_at_once_form_one_cluster_with_five_voters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_the_config_says_so_whoever_joins_gets_its_share_unasked() {
+async fn with_auto_accept_a_joining_node_gets_partitions_without_an_operator() {
     for auto_accept in [false, true] {
         let mut cluster = Cluster::new(3);
         cluster.auto_accept = auto_accept;
@@ -77,7 +79,7 @@ async fn a_cluster_comes_back_when_all_its_nodes_restart() {
         }
         for node in [2, 3, 1] {
             cluster.start(node).await;
-            assert_eq!(cluster.state(node).cluster, before.cluster, "known before anybody answers");
+            assert_eq!(cluster.state(node).cluster, before.cluster, "the cluster id is read from disk");
         }
         let state = cluster.settled().await;
         assert_eq!((state.cluster, &state.ring), (before.cluster, &before.ring));
@@ -86,7 +88,7 @@ async fn a_cluster_comes_back_when_all_its_nodes_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_dies_while_the_cluster_forms_goes_on_where_it_stopped() {
+async fn a_bootstrap_node_that_crashes_while_the_cluster_forms_resumes() {
     let mut cluster = Cluster::new(3);
     for _ in 0..3 {
         cluster.start(1).await;
@@ -102,7 +104,7 @@ async fn a_founder_that_dies_while_the_cluster_forms_goes_on_where_it_stopped() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_comes_later_learns_everything_and_owns_nothing() {
+async fn a_node_that_joins_later_gets_the_whole_state_and_owns_nothing() {
     let mut cluster = Cluster::new(3);
     for node in 1..=3 {
         cluster.start(node).await;
@@ -117,7 +119,7 @@ async fn a_node_that_comes_later_learns_everything_and_owns_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_directory_must_be_told_what_to_do() {
+async fn an_empty_directory_needs_bootstrap_or_another_node_to_join() {
     let mut cluster = Cluster::new(1);
     let mut options = cluster.options(1);
     options.bootstrap = false;
@@ -125,7 +127,7 @@ async fn an_empty_directory_must_be_told_what_to_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_lost_its_disk_does_not_found_a_second_cluster() {
+async fn a_bootstrap_node_that_lost_its_disk_does_not_create_a_second_cluster() {
     let mut cluster = Cluster::new(3);
     for node in 1..=3 {
         cluster.start(node).await;
@@ -139,9 +141,9 @@ async fn a_founder_that_lost_its_disk_does_not_found_a_second_cluster() {
     assert_eq!(refused, Err(expected));
 }
 
-/// As after a power cut that took its disk: the others start again as well, and are slower.
+/// Simulates a power cut that destroyed the bootstrap node's disk. The other nodes restart too, but more slowly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_with_an_empty_disk_waits_until_the_others_have_told() {
+async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer() {
     let mut cluster = Cluster::new(3);
     let founding = tokio::spawn(RaftLog::start(cluster.options(1)));
     cluster.start(2).await;
@@ -163,7 +165,7 @@ async fn a_founder_with_an_empty_disk_waits_until_the_others_have_told() {
     assert_eq!(refused, Err(StartError::AlreadyFounded { address: address(3), cluster: state.cluster }));
 }
 
-/// Where a node listens that has the addresses of this name.
+/// The addresses of a node on the host `name`.
 fn at(name: &str) -> Addresses {
     let at = |port: u16| format!("{name}:{port}");
     Addresses { client: at(7001), peer: at(7002), http: at(7003) }
@@ -182,14 +184,14 @@ async fn stopped() -> Cluster {
     cluster
 }
 
-/// Starts a node at other addresses, with these ones to join.
+/// Starts a node at new addresses, with the hosts in `join` as its seeds.
 async fn move_to(cluster: &mut Cluster, node: u64, addresses: Addresses, join: &[&str]) {
     let join = join.iter().map(|name| at(name).peer).collect();
     let options = Options { addresses, join, ..cluster.options(node) };
     cluster.start_with(node, options).await.unwrap();
 }
 
-/// As new pods and leases give them. The first node names the others, and they name the first one.
+/// New pods or DHCP leases change all addresses. Node 1 joins through the others, and they join through node 1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_all_come_back_at_other_addresses_find_each_other() {
     let mut cluster = stopped().await;
@@ -200,9 +202,9 @@ async fn nodes_that_all_come_back_at_other_addresses_find_each_other() {
     assert!(state.members.iter().all(|(id, member)| member.addresses == at(&format!("moved{id}", id = id.0))));
 }
 
-/// The nodes are told to join the same addresses as before, and each has the address of another one.
+/// The `join` addresses are unchanged, but each node has the former address of another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_whose_addresses_were_dealt_out_anew_find_each_other() {
+async fn nodes_whose_addresses_were_rotated_find_each_other() {
     let mut cluster = stopped().await;
     for (node, now) in [(1, "node2"), (2, "node3"), (3, "node1")] {
         move_to(&mut cluster, node, at(now), &["node1"]).await;
@@ -228,7 +230,7 @@ async fn two_nodes_that_exchange_addresses_are_members_again() {
     assert_eq!(now, [at("node1"), at("node3"), at("node2")]);
 }
 
-/// Sends nothing, and keeps it.
+/// A transport that records each call instead of sending it, and returns a timeout.
 #[derive(Default)]
 struct Unsent(Mutex<Vec<(String, Kind, Bytes)>>);
 
@@ -245,9 +247,9 @@ impl Wire for Unsent {
     }
 }
 
-/// Addresses may be dealt out anew, and one node would vote for two.
+/// Addresses may be reassigned. Without this check one node could vote as two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_answers_raft_in_the_place_of_a_node_whose_address_it_has() {
+async fn a_node_refuses_raft_messages_for_the_former_owner_of_its_address() {
     let mut cluster = Cluster::new(3);
     for node in 1..=3 {
         cluster.start(node).await;
@@ -259,12 +261,12 @@ async fn nobody_answers_raft_in_the_place_of_a_node_whose_address_it_has() {
     cluster.start_with(1, options).await.unwrap();
     let raft = |(to, kind, _): &&(String, Kind, Bytes)| *to == address(3) && matches!(kind, Kind::Vote | Kind::Append);
     let (_, kind, body) = wait("a message", || unsent.0.lock().unwrap().iter().find(raft).cloned()).await;
-    cluster.logs[&3].serve("test", kind as u32, body.clone()).await.expect("it is for this one");
+    cluster.logs[&3].serve("test", kind as u32, body.clone()).await.expect("the message is for node 3");
     let refused = cluster.logs[&2].serve("test", kind as u32, body).await;
     assert_eq!(refused, Err(ServeError::OtherNode { ours: NodeId(2), theirs: NodeId(3) }));
 }
 
-/// Answers no node that has another cluster key.
+/// A transport on which every call is refused because the cluster keys differ.
 struct OtherKey;
 
 impl Wire for OtherKey {
@@ -274,7 +276,7 @@ impl Wire for OtherKey {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_that_lost_its_key_with_its_disk_founds_nothing() {
+async fn a_bootstrap_node_with_another_cluster_key_creates_no_cluster() {
     let mut cluster = Cluster::new(3);
     let mut options = cluster.options(1);
     options.wire = Arc::new(OtherKey);

@@ -1,4 +1,4 @@
-//! The cluster's level, while its members run different releases.
+//! Tests the cluster's feature level while its members run different releases.
 
 use super::net::{Cluster, wait};
 use mks::cluster::epoch_log::{EpochLog, StartError};

@@ -1,3 +1,5 @@
+//! Tests the epoch log of a formed cluster: proposals, elections, isolated nodes and snapshots.
+
 use super::net::{Cluster, create, insist, wait};
 use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError};
 use mks_logic::cluster::{Applied, Entry, Refusal, Standing, Wish};
@@ -29,8 +31,8 @@ async fn every_node_can_propose_and_sees_its_own_entry_applied() {
     cluster.settled().await;
 }
 
-/// Raft begins anew with the same entries after each heartbeat. A large entry on its way to hundreds of nodes would
-/// never arrive.
+/// Raft resends the same entries after each heartbeat interval. If that cancelled the transfer, a large entry would
+/// never reach hundreds of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_take_longer_than_a_heartbeat_arrive() {
     let cluster = three().await;
@@ -54,11 +56,11 @@ async fn a_new_leader_takes_over_and_the_old_one_comes_back() {
     cluster.start(old).await;
     let state = cluster.settled().await;
     assert!(state.keyspace("before").is_some() && state.keyspace("meanwhile").is_some());
-    assert_eq!(state.members[&NodeId(old)].incarnation.0, 2, "its directory was opened twice");
+    assert_eq!(state.members[&NodeId(old)].incarnation.0, 2, "the old leader started twice");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_left_hears_so_and_is_forgotten() {
+async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let mut cluster = three().await;
     cluster.start(4).await;
     cluster.settled().await;
@@ -67,17 +69,17 @@ async fn a_node_that_left_hears_so_and_is_forgotten() {
     let leave = Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None };
     insist(&cluster.logs[&2], leave.signed("test", 1)).await;
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].standing == Standing::Leaving;
-    wait("node 4 hears that it shall leave", || asked(&cluster).then_some(())).await;
+    wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // Its node says so when it has handed over what it keeps for others.
+    // A real node proposes `Left` after it has delivered its hints.
     insist(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
-    let fence = wait("node 4 is told to stop", || fenced.borrow().clone()).await;
-    assert_eq!(fence, Fence::Left(NodeId(4)), "it never owned anything, and ends as one that did");
-    wait("Raft forgets it", || (!follows(&cluster)).then_some(())).await;
+    let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
+    assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");
+    wait("Raft removes node 4", || (!follows(&cluster)).then_some(())).await;
     cluster.kill(4).await;
     cluster.start(4).await;
     let fenced = cluster.logs[&4].fenced();
-    wait("it is not let in again", || fenced.borrow().clone()).await;
+    wait("node 4 is fenced again", || fenced.borrow().clone()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,9 +100,9 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
     assert_eq!(cluster.state(1), state);
     cluster.kill(1).await;
     cluster.start(1).await;
-    assert_eq!(cluster.state(1), state, "also after a restart, with nobody else there");
+    assert_eq!(cluster.state(1), state, "also after a restart, with no other node running");
     cluster.start(2).await;
-    wait("a majority is enough to be let in", || {
+    wait("a majority is enough to admit node 1", || {
         let opening = cluster.logs[&1].opening();
         (cluster.state(1).members[&NodeId(1)].opening == opening).then_some(())
     })
@@ -108,7 +110,7 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_confirms_nothing_and_follows_later() {
+async fn an_isolated_leader_commits_nothing_and_follows_later() {
     let cluster = three().await;
     let old = wait("a leader", || cluster.leader()).await;
     cluster.cut(old);
@@ -123,7 +125,7 @@ async fn a_leader_that_is_cut_off_confirms_nothing_and_follows_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_ends_each_epoch_when_its_time_is_over() {
+async fn the_leader_advances_the_epoch_after_each_period() {
     let mut cluster = Cluster::new(3);
     cluster.epoch_period = Duration::from_millis(200);
     for node in 1..=3 {

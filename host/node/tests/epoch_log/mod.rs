@@ -1,4 +1,4 @@
-//! Whole epoch logs in one process, joined by a network in memory.
+//! Tests of several epoch logs in one process, connected by an in-memory network.
 
 mod forming;
 mod level;

@@ -1,4 +1,4 @@
-//! A network in memory that can lose nodes, and nodes on it that can be restarted.
+//! An in-memory network that can isolate nodes, and a cluster of restartable epoch logs on it.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -12,22 +12,23 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// Nothing in these tests takes nearly as long, even on a busy machine: longer means never.
+/// The timeout of every wait. No step of these tests takes nearly as long, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Who listens where, and who is cut off.
+/// An in-memory network: the epoch log at each address, and the addresses that are isolated.
 #[derive(Default)]
 pub(crate) struct Net {
     listening: Mutex<BTreeMap<String, Arc<RaftLog>>>,
     cut: Mutex<BTreeSet<String>>,
-    /// Calls by which a leader sends entries and heartbeats, and their bytes, questions only.
+    /// The number of Raft append requests (entries and heartbeats). `append_bytes` counts their bytes, without
+    /// responses.
     pub(crate) appends: AtomicU64,
     pub(crate) append_bytes: AtomicU64,
-    /// Milliseconds that entries are on their way beside what heartbeats take; large ones on a busy network.
+    /// The delay in milliseconds of appends that carry entries. It simulates large entries on a busy network.
     pub(crate) entries_take_ms: AtomicU64,
 }
 
-/// A heartbeat has less.
+/// An append of more bytes than this carries entries; a heartbeat is smaller.
 const ENTRY_BYTES: usize = 100;
 
 struct Link {
@@ -98,7 +99,7 @@ impl Cluster {
         Arc::clone(self.stores.entry(node).or_insert_with(memory))
     }
 
-    /// Node 1 founds; everybody knows everybody's address.
+    /// The options of a node. Node 1 is the bootstrap node, and every node has all addresses in `join`.
     pub(crate) fn options(&mut self, node: u64) -> Options {
         let at = |port: u16| format!("node{node}:{port}");
         Options {
@@ -124,7 +125,7 @@ impl Cluster {
     pub(crate) async fn start(&mut self, node: u64) {
         let mut options = self.options(node);
         if options.bootstrap {
-            // It would wait for the others, which tests start after it.
+            // A bootstrap node waits for the nodes in `join`, which tests start after it.
             options.join.clear();
         }
         self.start_with(node, options).await.unwrap();
@@ -142,7 +143,7 @@ impl Cluster {
         self.logs.insert(node, log);
     }
 
-    /// As `kill -9` does it: nothing is said to anybody.
+    /// Stops a node without notifying the others, like `kill -9`.
     pub(crate) async fn kill(&mut self, node: u64) {
         self.net.listening.lock().unwrap().remove(&address(node));
         if let Some(log) = self.logs.remove(&node) {
@@ -150,7 +151,7 @@ impl Cluster {
         }
     }
 
-    /// Nobody hears `node`, and it hears nobody.
+    /// Isolates `node`: all calls to and from it fail.
     pub(crate) fn cut(&self, node: u64) {
         self.net.cut.lock().unwrap().insert(address(node));
     }
@@ -168,12 +169,13 @@ impl Cluster {
         self.logs.iter().find_map(leads)
     }
 
-    /// All running nodes hold the same state, it is formed, and each has the incarnation of its present opening.
+    /// Waits until the cluster has formed, all running nodes have the same state, and each node's current boot id is
+    /// admitted.
     pub(crate) async fn settled(&self) -> Arc<State> {
         self.settled_without(0).await
     }
 
-    /// The same, for all nodes but one.
+    /// Waits like [`Self::converged`], but ignores the node `other`.
     pub(crate) async fn settled_without(&self, other: u64) -> Arc<State> {
         wait("all nodes hold the same formed state", || {
             let logs = || self.logs.iter().filter(|(id, _)| **id != other);
@@ -193,19 +195,19 @@ impl Cluster {
     }
 }
 
-/// Looks until there is an answer.
+/// Polls until `poll` returns a value. Panics after [`WAIT_MAX`].
 pub(crate) async fn wait<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(answer) = look() {
             return answer;
         }
-        assert!(started.elapsed() < PATIENCE, "never: {what}");
+        assert!(started.elapsed() < PATIENCE, "timed out waiting for: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Proposes until the entry is in the log: an election, or a busy machine, may leave a single try unconfirmed.
+/// Retries a proposal until the entry is in the log. An election or a busy machine may leave one attempt unconfirmed.
 pub(crate) async fn insist(log: &RaftLog, entry: Entry) {
     let started = Instant::now();
     let mut unconfirmed = false;

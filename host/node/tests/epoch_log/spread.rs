@@ -1,35 +1,35 @@
-//! How soon an entry is everywhere, and what a leader pays for those who only follow.
+//! Measures how fast an entry replicates to all nodes, and how much traffic learners cost the leader.
 
 use super::net::{Cluster, address, create, wait};
 use mks::cluster::epoch_log::{EpochLog, Options, Timing};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// An entry must be on every node by then.
+/// The time within which every node must apply an entry.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
-/// What a leader sends while nothing happens is counted for so long.
+/// How long the traffic of an idle leader is measured.
 const QUIET: Duration = Duration::from_secs(10);
 const ENTRIES: u32 = 10;
 
 struct Figures {
-    /// Calls of the leader per second while nothing happens, and their bytes.
+    /// The calls per second of an idle leader. `bytes` is their bytes per second.
     calls: f64,
     bytes: f64,
-    /// How long entries took until they were applied everywhere, the fastest first.
+    /// The time until all nodes had applied each entry, the fastest first.
     took: Vec<Duration>,
-    /// Calls and bytes for each of them.
+    /// The calls per entry. `bytes_each` is their bytes.
     calls_each: f64,
     bytes_each: f64,
 }
 
-/// A cluster of so many nodes in this process, with Raft's usual clockwork.
+/// Measures a cluster of `nodes` nodes in this process, with the default Raft timing.
 async fn measure(nodes: u64) -> Figures {
     let mut cluster = Cluster::new(nodes as u32);
     for node in 1..=nodes {
         let options = Options { join: vec![address(1)], timing: Timing::default(), ..cluster.options(node) };
         cluster.start_with(node, options).await.unwrap();
         let joined = |cluster: &Cluster| cluster.state(1).members.len() as u64 >= node;
-        wait("it joins", || joined(&cluster).then_some(())).await;
+        wait("the node joins", || joined(&cluster).then_some(())).await;
     }
     cluster.settled().await;
     let voters = (nodes.min(5) - 1) | 1;
@@ -66,16 +66,17 @@ async fn measure(nodes: u64) -> Figures {
     }
 }
 
-/// Followers that don't vote need no heartbeats: the price of a quiet leader does not grow with them.
+/// Learners need few heartbeats, so they add little to the traffic of an idle leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_quiet_leader_talks_to_the_voters() {
+async fn an_idle_leader_sends_frequent_heartbeats_only_to_voters() {
     let Figures { calls, took, .. } = measure(12).await;
-    // Four voters besides it, five times a second; seven learners, every five seconds.
+    // The leader calls four other voters five times a second, and seven learners every five seconds.
     assert!(calls < 4.0 * 5.0 + 7.0, "{calls} calls a second");
     assert!(took[took.len() / 2] < EVERYWHERE_WITHIN, "{took:?}");
 }
 
-/// The figures of `docs/development/benchmarks.md`. All nodes share this machine, and so it is slower than a cluster.
+/// Prints the measurements for `docs/development/benchmarks.md`. All nodes share one machine, so a real cluster is
+/// faster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes"]
 async fn entries_are_soon_on_hundreds_of_nodes() {

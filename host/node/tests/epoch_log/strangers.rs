@@ -1,10 +1,12 @@
+//! Tests that the epoch log refuses duplicate nodes, directories of other clusters and malformed messages.
+
 use super::net::{Cluster, memory, wait};
 use bytes::Bytes;
 use mks::cluster::epoch_log::{Kind, ServeError, StartError};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::time::Duration;
 
-/// First byte of every message: without it nothing behind it is looked at.
+/// The format byte that starts every message. Without it the rest of a message is not decoded.
 const FORMAT: u8 = 7;
 
 async fn three() -> Cluster {
@@ -18,7 +20,7 @@ async fn three() -> Cluster {
 
 async fn fence(cluster: &Cluster, node: u64) -> String {
     let fenced = cluster.logs[&node].fenced();
-    wait("the node is told to stop", || fenced.borrow().as_ref().map(ToString::to_string)).await
+    wait("the node is fenced", || fenced.borrow().as_ref().map(ToString::to_string)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -34,7 +36,7 @@ async fn a_second_node_with_a_taken_id_is_refused() {
     let reason = fence(&cluster, 22).await;
     assert!(reason.contains("n2") && reason.contains("another data directory"), "{reason}");
     assert_eq!(cluster.state(1), before);
-    assert_eq!(*cluster.logs[&2].fenced().borrow(), None, "the honest one goes on");
+    assert_eq!(*cluster.logs[&2].fenced().borrow(), None, "the original node keeps running");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,7 +61,7 @@ async fn a_directory_of_another_cluster_is_refused() {
     cluster.kill(1).await;
     let mut options = cluster.options(1);
     options.store = strayed;
-    // It would lead its own cluster of one, and nobody would notice that it is not where it was sent.
+    // Without the check, the node would lead its old one-node cluster unnoticed, instead of joining this one.
     let refused = cluster.start_with(11, options).await;
     assert!(matches!(refused, Err(StartError::OtherCluster { .. })), "{refused:?}");
     let mut options = cluster.options(4);
@@ -89,7 +91,7 @@ async fn a_node_that_belongs_to_no_cluster_yet_has_no_vote() {
     let mut cluster = Cluster::new(3);
     cluster.start(2).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // Cluster 0, and a vote of zeros: what a node without a cluster would say.
+    // A vote request as a node without a cluster would send it: cluster id 0 and a vote of zeros.
     let body = Bytes::from_static(&[FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     let refused = cluster.logs[&2].serve("test", Kind::Vote as u32, body).await;
     assert!(matches!(refused, Err(ServeError::OtherCluster { .. })), "{refused:?}");

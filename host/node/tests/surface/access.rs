@@ -18,7 +18,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::{Request, Status};
 
-/// An empty token is none.
+/// Wraps a message in a request with a bearer token. An empty token sends no credential.
 pub(crate) fn with_token<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if !token.is_empty() {

@@ -1,4 +1,4 @@
-//! Admin, health and reflection.
+//! Tests the gRPC services for administration, health and reflection.
 
 use super::fake::{FakeNode, PARTITION_BITS, key};
 use mks::cluster::epoch_log::EpochLog;
@@ -36,7 +36,7 @@ fn reason(status: &Status) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn a_new_keyspace_gets_what_was_left_out() {
+async fn a_new_keyspace_gets_defaults_for_omitted_settings() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let created = admin.create_keyspace(create(named("orders"))).await.unwrap().into_inner();
@@ -49,7 +49,7 @@ async fn a_new_keyspace_gets_what_was_left_out() {
 }
 
 #[tokio::test]
-async fn an_altered_keyspace_keeps_what_was_left_out() {
+async fn an_altered_keyspace_keeps_omitted_settings() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let change = KeyspaceDefinition {
@@ -61,7 +61,7 @@ async fn an_altered_keyspace_keeps_what_was_left_out() {
     let alter = |keyspace| AlterKeyspaceRequest { keyspace: Some(keyspace), planned_in: None };
     let altered = admin.alter_keyspace(alter(change)).await.unwrap().into_inner();
     let keyspace = altered.keyspace.unwrap();
-    assert_eq!((keyspace.n, keyspace.r, keyspace.w), (Some(3), Some(2), Some(2)), "until nobody reads as before");
+    assert_eq!((keyspace.n, keyspace.r, keyspace.w), (Some(3), Some(2), Some(2)), "R waits for the change");
     assert_eq!((altered.next.unwrap().r, keyspace.durability()), (3, Durability::Sync));
     assert_eq!((altered.id, altered.resolver_hash), (1, "02".repeat(32)));
 
@@ -71,18 +71,18 @@ async fn an_altered_keyspace_keeps_what_was_left_out() {
     let on_all = KeyspaceDefinition { w: Some(3), ..named("default") };
     let altered = admin.alter_keyspace(alter(on_all)).await.unwrap().into_inner();
     let w = (altered.keyspace.unwrap().w, altered.next.unwrap().w);
-    assert_eq!(w, (Some(2), 3), "until all three hold what two have acknowledged");
+    assert_eq!(w, (Some(2), 3), "W waits until all three owners have earlier writes");
     let fewer = KeyspaceDefinition { n: Some(2), ..named("default") };
     let altered = admin.alter_keyspace(alter(fewer)).await.unwrap().into_inner();
     let (now, next) = (altered.keyspace.unwrap(), altered.next.unwrap());
-    assert_eq!((now.n, now.r), (Some(3), Some(2)), "until a change has made them");
-    assert_eq!((next.n, next.r, next.w), (2, 2, 2), "majorities, where nothing else was named");
+    assert_eq!((now.n, now.r), (Some(3), Some(2)), "N and R wait for the change");
+    assert_eq!((next.n, next.r, next.w), (2, 2, 2), "R and W default to majorities");
     let status = admin.alter_keyspace(alter(named("nowhere"))).await.unwrap_err();
     assert_eq!(reason(&status), (Code::FailedPrecondition, "UNKNOWN_KEYSPACE".into()));
 }
 
 #[tokio::test]
-async fn whether_a_keyspace_is_causal_fits_its_resolver_and_stays() {
+async fn the_causal_flag_must_fit_the_resolver_and_can_not_change() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let of = |resolver: &str, causal| KeyspaceDefinition { resolver: Some(resolver.into()), causal, ..named("x") };
@@ -111,12 +111,12 @@ async fn whether_a_keyspace_is_causal_fits_its_resolver_and_stays() {
     for resolver in ["cart-merge", "keep-siblings"] {
         let change = KeyspaceDefinition { name: "a".into(), ..of(resolver, None) };
         let altered = admin.alter_keyspace(alter(change)).await.unwrap().into_inner().keyspace.unwrap();
-        assert_eq!((altered.resolver(), altered.causal()), (resolver, true), "owners keep the same either way");
+        assert_eq!((altered.resolver(), altered.causal()), (resolver, true), "both resolvers store siblings");
     }
 }
 
 #[tokio::test]
-async fn a_definition_that_makes_no_sense_is_refused() {
+async fn an_invalid_keyspace_definition_is_refused() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let resolver = KeyspaceDefinition { resolver: Some("longest".into()), ..named("x") };
@@ -124,7 +124,7 @@ async fn a_definition_that_makes_no_sense_is_refused() {
     assert_eq!(reason(&status), (Code::FailedPrecondition, "UNKNOWN_RESOLVER".into()));
     assert!(
         status.message().contains("first-write-wins, keep-siblings, lww"),
-        "it lists what exists: {}",
+        "the error lists the resolvers: {}",
         status.message()
     );
     for (what, definition) in [
@@ -145,7 +145,7 @@ async fn a_definition_that_makes_no_sense_is_refused() {
 }
 
 #[tokio::test]
-async fn configuration_waits_for_a_leader_and_says_so() {
+async fn configuration_changes_fail_without_a_leader_and_status_warns() {
     let node = FakeNode::start().await;
     *node.log.leader.lock().unwrap() = None;
     let mut admin = node.admin().await;
@@ -270,7 +270,7 @@ async fn reflection_shows_what_clients_may_call_and_no_more() {
     }
     assert!(!names.contains(&"mks.v1.Peer"), "{names:?}");
 
-    // Older tools ask the older version.
+    // Older tools use the v1alpha reflection service.
     let request = v1alpha::ServerReflectionRequest {
         host: String::new(),
         message_request: Some(v1alpha::server_reflection_request::MessageRequest::FileContainingSymbol(
@@ -288,7 +288,7 @@ async fn reflection_shows_what_clients_may_call_and_no_more() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_closes_its_doors() {
+async fn a_stopped_node_closes_its_ports() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     admin.status(StatusRequest {}).await.unwrap();
@@ -299,7 +299,7 @@ async fn a_node_that_stops_closes_its_doors() {
 }
 
 #[tokio::test]
-async fn a_repair_tells_what_it_did_until_nothing_is_left() {
+async fn a_repair_streams_its_progress_until_it_is_done() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let mut steps = admin.repair(RepairRequest { partition: None }).await.unwrap().into_inner();
@@ -317,7 +317,7 @@ async fn a_repair_tells_what_it_did_until_nothing_is_left() {
 }
 
 #[tokio::test]
-async fn a_scrub_names_what_it_found_and_status_remembers_it() {
+async fn a_scrub_reports_its_faults_and_status_keeps_them() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let mut steps = admin.scrub(ScrubRequest { partition: None }).await.unwrap().into_inner();
@@ -358,7 +358,7 @@ fn warned(said: &[String], word: &str) -> bool {
     said.iter().any(|line| line.contains(word))
 }
 
-/// A node in which a fourth one has joined. Gossip hears node 2, and not node 3.
+/// A node whose cluster a fourth node has joined. Gossip reports node 2 as alive and node 3 as down.
 async fn with_a_newcomer() -> FakeNode {
     let node = FakeNode::start().await;
     let at = |port: u64| format!("10.0.0.4:{port}");
@@ -376,26 +376,26 @@ async fn with_a_newcomer() -> FakeNode {
 }
 
 #[tokio::test]
-async fn another_number_of_copies_is_planned_and_refused_when_the_plan_is_old() {
+async fn a_change_of_n_is_planned_and_refused_if_the_plan_is_stale() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let two = KeyspaceDefinition { n: Some(2), ..named("default") };
     let ask = |planned_in| AlterKeyspaceRequest { keyspace: Some(two.clone()), planned_in };
     let planned = admin.plan_keyspace(ask(None)).await.unwrap().into_inner();
     let (plan, next) = (planned.plan.unwrap(), planned.next.unwrap());
-    assert_eq!(planned.keyspace.map(|keyspace| keyspace.n), Some(Some(3)), "it has three until it is asked");
+    assert_eq!(planned.keyspace.map(|keyspace| keyspace.n), Some(Some(3)), "a plan does not change N");
     assert_eq!((next.n, next.r, next.w, plan.copies, plan.slots), (2, 2, 2, 2, 32));
     assert_eq!((plan.moved, plan.loads.iter().map(|load| load.loses).sum::<u32>()), (32, 16));
     let stale = admin.alter_keyspace(ask(Some(plan.epoch - 1))).await.unwrap_err();
     assert_eq!(reason(&stale).1, "STALE_PLAN", "{stale:?}");
     let altered = admin.alter_keyspace(ask(Some(plan.epoch))).await.unwrap().into_inner();
     assert_eq!((altered.next, altered.plan), (Some(next), None));
-    let unknown = AlterKeyspaceRequest { keyspace: Some(named("nobody")), planned_in: None };
+    let unknown = AlterKeyspaceRequest { keyspace: Some(named("missing")), planned_in: None };
     assert_eq!(reason(&admin.plan_keyspace(unknown).await.unwrap_err()).1, "UNKNOWN_KEYSPACE");
 }
 
 #[tokio::test]
-async fn a_change_is_planned_and_what_changed_is_told() {
+async fn a_change_is_planned_and_the_epoch_log_lists_its_events() {
     let node = with_a_newcomer().await;
     let mut admin = node.admin().await;
     let plan = admin.plan_change(change(&[accept(4)])).await.unwrap().into_inner();
@@ -423,7 +423,7 @@ async fn a_change_is_planned_and_what_changed_is_told() {
 }
 
 #[tokio::test]
-async fn the_ring_shows_both_tables_while_one_becomes_the_other() {
+async fn the_ring_shows_old_and_next_owners_during_a_change() {
     let node = with_a_newcomer().await;
     let mut admin = node.admin().await;
     let accept = Entry::Change { wish: mks_logic::cluster::Wish::Accept { node: NodeId(4) }, seen: None };
@@ -439,7 +439,7 @@ async fn the_ring_shows_both_tables_while_one_becomes_the_other() {
 }
 
 #[tokio::test]
-async fn a_change_that_makes_no_sense_is_refused_with_the_reason() {
+async fn an_invalid_change_is_refused_with_the_reason() {
     let node = with_a_newcomer().await;
     let mut admin = node.admin().await;
     let before = node.log.watch().borrow().clone();
@@ -447,14 +447,14 @@ async fn a_change_that_makes_no_sense_is_refused_with_the_reason() {
     for (what, wishes, code, word) in [
         ("an unknown node", vec![leave(9, false)], Code::NotFound, "UNKNOWN_NODE"),
         ("a second acceptance", vec![accept(2)], Code::FailedPrecondition, "STANDING"),
-        ("death of one that lives", vec![leave(2, true)], Code::FailedPrecondition, "NODE_ALIVE"),
-        ("death of the node itself", vec![leave(1, true)], Code::FailedPrecondition, "NODE_ALIVE"),
-        ("the place of one that lives", vec![replace(2, 4)], Code::FailedPrecondition, "NODE_ALIVE"),
-        ("a place for one that has one", vec![replace(3, 2)], Code::InvalidArgument, "INVALID"),
+        ("declaring a live node dead", vec![leave(2, true)], Code::FailedPrecondition, "NODE_ALIVE"),
+        ("declaring this node dead", vec![leave(1, true)], Code::FailedPrecondition, "NODE_ALIVE"),
+        ("replacing a live node", vec![replace(2, 4)], Code::FailedPrecondition, "NODE_ALIVE"),
+        ("a replacement that is up", vec![replace(3, 2)], Code::InvalidArgument, "INVALID"),
         ("less members than copies", vec![leave(1, false)], Code::InvalidArgument, "INVALID"),
         ("a weight of zero", vec![weigh(2, 0)], Code::InvalidArgument, "INVALID"),
         ("nothing", vec![], Code::InvalidArgument, "INVALID"),
-        ("more than a request may", vec![accept(4); 65], Code::InvalidArgument, "INVALID"),
+        ("too many changes", vec![accept(4); 65], Code::InvalidArgument, "INVALID"),
         ("all or nothing", vec![accept(4), leave(9, false)], Code::NotFound, "UNKNOWN_NODE"),
     ] {
         let status = admin.plan_change(change(&wishes)).await.unwrap_err();
@@ -465,11 +465,11 @@ async fn a_change_that_makes_no_sense_is_refused_with_the_reason() {
     }
     let unknown = PlanChangeRequest { wishes: vec![Wish { wish: None }], ..PlanChangeRequest::default() };
     assert_eq!(reason(&admin.plan_change(unknown).await.unwrap_err()).1, "INVALID");
-    assert_eq!(*node.log.watch().borrow(), before, "nothing of it was asked for");
+    assert_eq!(*node.log.watch().borrow(), before, "no change was proposed");
 
     let forced = PlanChangeRequest { force: true, ..change(&[replace(2, 4)]) };
     let plan = admin.plan_change(forced).await.unwrap().into_inner();
-    assert_eq!(plan.moved, 16, "all that node 2 has");
+    assert_eq!(plan.moved, 16, "all partitions of node 2");
     let slow = admin.plan_change(change(&[accept(4), leave(3, false)])).await.unwrap().into_inner();
     assert!(slow.notes[0].contains("mks node leave 3 --dead"), "{:?}", slow.notes);
     let forming = FakeNode::start_forming().await;
@@ -478,7 +478,7 @@ async fn a_change_that_makes_no_sense_is_refused_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_change_is_asked_for_in_somebodys_name_and_what_it_waits_for_is_told() {
+async fn a_change_records_who_requested_it_and_reports_what_it_waits_for() {
     let node = with_a_newcomer().await;
     let mut admin = node.admin().await;
     let waits = admin.moves(MovesRequest {}).await.unwrap().into_inner().waits;
@@ -536,11 +536,11 @@ async fn a_partition_that_does_not_move_names_the_node_it_waits_for() {
     assert!(told.moves[0].error.contains("no connection to n3"), "{:?}", told.moves[0]);
     assert_eq!((told.moves[1].state.as_str(), told.moves[1].peer), ("comparing", 2));
     assert!(warned(&told.waits, "partition 7 is not fetched") && warned(&told.waits, "n3"), "{:?}", told.waits);
-    assert!(!warned(&told.waits, "partition 9"), "it goes on: {:?}", told.waits);
+    assert!(!warned(&told.waits, "partition 9"), "it is not stuck: {:?}", told.waits);
 }
 
 #[tokio::test]
-async fn a_change_without_a_leader_says_that_nothing_was_asked_for() {
+async fn a_change_without_a_leader_fails_and_has_no_effect() {
     let node = with_a_newcomer().await;
     *node.log.leader.lock().unwrap() = None;
     let asked = ChangeMembersRequest { wishes: change(&[accept(4)]).wishes, ..ChangeMembersRequest::default() };

@@ -1,4 +1,4 @@
-//! Context tokens on all surfaces.
+//! Tests context tokens in unary gRPC calls, sessions and HTTP.
 
 use super::fake::{CARTS, FakeNode, context};
 use super::http::{ask, ask_with};
@@ -34,7 +34,7 @@ fn reason(status: &Status) -> (Code, String) {
     (status.code(), detail_of(status).map(|detail| detail.reason).unwrap_or_default())
 }
 
-/// What the pump is told that a client knows.
+/// The context that the event loop must receive for a key: the dots up to the counter `upto`.
 fn known(partition_key: &'static str, upto: u64) -> Option<Context> {
     let key = mks_logic::model::id::Key {
         keyspace: KeyspaceId(3),
@@ -45,7 +45,7 @@ fn known(partition_key: &'static str, upto: u64) -> Option<Context> {
 }
 
 #[tokio::test]
-async fn the_context_of_a_read_comes_back_with_a_write_and_reaches_the_pump() {
+async fn a_context_sent_with_a_write_reaches_the_event_loop() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let written = kv.put(put("a", Bytes::new())).await.unwrap().into_inner();
@@ -72,7 +72,7 @@ async fn an_absent_key_has_a_context_too() {
 }
 
 #[tokio::test]
-async fn a_context_of_another_key_or_keyspace_or_of_nobody_is_refused() {
+async fn a_forged_context_or_one_of_another_key_or_keyspace_is_refused() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let token = kv.put(put("a", Bytes::new())).await.unwrap().into_inner().context;
@@ -94,7 +94,7 @@ async fn a_context_of_another_key_or_keyspace_or_of_nobody_is_refused() {
     for refusal in &refusals {
         assert_eq!(reason(refusal), (Code::InvalidArgument, "BAD_CONTEXT".into()), "{refusal:?}");
     }
-    assert_eq!(node.seen().len(), before, "the pump hears of none of them");
+    assert_eq!(node.seen().len(), before, "no refused request reaches the event loop");
     assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), refusals.len() as u64);
 }
 
@@ -115,7 +115,7 @@ async fn items_of_a_batch_have_contexts_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_session_has_contexts_as_calls_have_them() {
+async fn a_session_returns_contexts_like_unary_calls() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let operation = |id, operation| SessionOperation { id, operation: Some(operation) };
@@ -162,7 +162,7 @@ async fn http_has_the_context_in_a_header() {
 }
 
 #[tokio::test]
-async fn too_many_siblings_and_an_owner_that_can_not_have_words_of_their_own() {
+async fn too_many_siblings_and_an_owners_refusal_have_their_own_error_reasons() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let crowded = kv.put(put("crowded", Bytes::new())).await.unwrap_err();
@@ -173,7 +173,7 @@ async fn too_many_siblings_and_an_owner_that_can_not_have_words_of_their_own() {
     assert_eq!(ask_with(&node, "PUT", &format!("{PATH}/crowded"), "", b"v").await.error().0, 409);
 }
 
-/// Many clients drop longer headers, and with them all that an error says.
+/// Many clients drop long headers, and would lose the whole error detail with them.
 #[tokio::test]
 async fn a_large_context_of_an_absent_key_comes_in_a_normal_answer() {
     let node = FakeNode::start().await;

@@ -1,4 +1,4 @@
-//! What the dashboard gets from a node. `tests/cluster` opens it in a browser.
+//! Tests the HTTP routes that the dashboard uses. `tests/cluster` tests the dashboard in a browser.
 
 use super::access::Guarded;
 use super::fake::FakeNode;
@@ -26,7 +26,7 @@ async fn every_file_of_the_dashboard_is_served_under_a_strict_policy() {
 }
 
 #[tokio::test]
-async fn the_owners_of_a_key_are_found_by_any_bytes() {
+async fn the_owners_of_a_binary_key_can_be_looked_up() {
     let node = FakeNode::start().await;
     let place = ask(&node, "GET", "/v1/admin/ring?keyspace=single&key=%ff%00").await.json();
     assert_eq!(place["ranges"][0]["owners"].as_array().unwrap().len(), 1, "{place}");
@@ -35,7 +35,7 @@ async fn the_owners_of_a_key_are_found_by_any_bytes() {
 }
 
 #[tokio::test]
-async fn a_login_is_refused_from_other_sites_and_never_quoted() {
+async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
     let node = Guarded::start().await.node;
     let foreign = ask_with(&node, "POST", "/v1/login", "origin: http://other\r\n", b"{}").await;
     assert_eq!(foreign.error(), (403, "CROSS_SITE".into()));
@@ -45,7 +45,7 @@ async fn a_login_is_refused_from_other_sites_and_never_quoted() {
     assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
 }
 
-/// A resolver has merged two versions of a key in the keyspace `single`.
+/// A conflict in the keyspace `single`, in which a resolver merged two versions of `key`.
 fn merged(key: &'static str) -> Trial {
     let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
     let mut versions = Columns::default();

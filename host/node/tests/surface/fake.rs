@@ -1,4 +1,4 @@
-//! A node whose pump is a map: everything of the surfaces is real, nothing behind them is.
+//! A fake node: real gRPC and HTTP servers in front of a fake event loop that stores data in a map.
 
 use super::figures::{Figures, OtherNodes};
 use anyhow::Result;
@@ -47,14 +47,14 @@ use tonic::transport::{Channel, Endpoint};
 
 pub(crate) const CLUSTER_KEY: [u8; 32] = [1; 32];
 pub(crate) const PARTITION_BITS: u8 = 4;
-/// Keys that start so are answered when [`FakeNode::release`] says so.
+/// Requests for keys with this prefix get no reply until the test calls [`FakeNode::release`].
 pub(crate) const HELD: &[u8] = b"held";
 /// A keyspace whose n is 1.
 pub(crate) const SINGLE: &str = "single";
 /// A causal keyspace.
 pub(crate) const CARTS: &str = "carts";
 
-/// Calls that the pump got and keeps.
+/// The state of the fake event loop: stored values, calls that are held back, and all requests received.
 #[derive(Default)]
 struct Pump {
     data: BTreeMap<Key, Bytes>,
@@ -73,7 +73,7 @@ pub(crate) struct FakeNode {
     servers: Vec<JoinHandle<Result<()>>>,
 }
 
-/// One directory for all fake nodes, as each sandbox takes a moment to open.
+/// The plugins that all fake nodes share, because opening a sandbox is slow.
 fn plugins() -> Arc<Plugins> {
     static PLUGINS: OnceLock<(tempfile::TempDir, Arc<Plugins>)> = OnceLock::new();
     Arc::clone(&PLUGINS.get_or_init(own_plugins).1)
@@ -86,7 +86,7 @@ pub(crate) fn own_plugins() -> (tempfile::TempDir, Arc<Plugins>) {
     (home, Arc::new(plugins))
 }
 
-/// The store of a node is open from now on, unless it has one.
+/// Gives the node a stub store, unless it already has a store.
 pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
     handle.lifecycle.opened.get_or_init(|| Opened { store: Arc::new(Figures { free_bytes }), adapter: "fjall".into() });
 }
@@ -97,7 +97,7 @@ impl FakeNode {
         Self::start_with(|_| ()).await
     }
 
-    /// A node that is ready, and has another configuration.
+    /// A node that is ready, with a handle that `configure` has modified.
     pub(crate) async fn start_with(configure: impl FnOnce(&mut Handle)) -> Self {
         Self::with(state(), 1, true, configure).await
     }
@@ -107,7 +107,7 @@ impl FakeNode {
         Self::with(state(), 0, false, |_| ()).await
     }
 
-    /// A node that still reads its records.
+    /// A node that is still loading its digests.
     pub(crate) async fn start_opening() -> Self {
         let node = Self::start_closed().await;
         open_store(&node.handle, u64::MAX);
@@ -115,7 +115,7 @@ impl FakeNode {
         node
     }
 
-    /// A node in a cluster that still forms.
+    /// A node in a cluster that is still forming.
     pub(crate) async fn start_forming() -> Self {
         let mut state = State { ring: None, keyspaces: BTreeMap::new(), ..state() };
         state.members.pop_last();
@@ -209,7 +209,7 @@ impl FakeNode {
         AdminClient::new(self.channel().await)
     }
 
-    /// Requests that reached the pump so far.
+    /// The requests that have reached the event loop.
     pub(crate) fn seen(&self) -> Vec<Request> {
         self.pump.lock().unwrap().seen.clone()
     }
@@ -218,7 +218,7 @@ impl FakeNode {
         self.pump.lock().unwrap().held.len()
     }
 
-    /// Answers what is held, the last one first. Returns how many there were.
+    /// Replies to all held calls in reverse order, and returns their number.
     pub(crate) fn release(&self) -> usize {
         let mut pump = self.pump.lock().unwrap();
         let held = std::mem::take(&mut pump.held);
@@ -230,7 +230,7 @@ impl FakeNode {
         count
     }
 
-    /// Begins to stop; [`Self::stopped`] waits for the end.
+    /// Starts the shutdown; [`Self::stopped`] waits for its end.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
@@ -247,7 +247,7 @@ pub(crate) fn security(settings: Settings) -> Arc<Security> {
     Security::open(NodeId(1), settings, &CLUSTER_KEY.into()).unwrap()
 }
 
-/// Waits until `condition` holds; a test that waits for something else than time needs no more.
+/// Polls until `condition` holds. Panics after about 10 seconds.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..2_000 {
         if condition() {
@@ -255,7 +255,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    panic!("it never came true: {what}");
+    panic!("timed out waiting for: {what}");
 }
 
 pub(crate) fn key(partition_key: impl Into<Bytes>) -> Option<v1::Key> {
@@ -296,7 +296,7 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Pump
     }
 }
 
-/// Finds two owners to compare with, mends one, and is done.
+/// Fakes a repair that finishes at once: two clean comparisons, and one repaired (two if no partition is given).
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<PumpView>) {
     let before = SyncFigures { mended: 5, clean: 2, ..SyncFigures::default() };
     let mended = if partition.is_some() { 6 } else { 7 };
@@ -305,7 +305,7 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<PumpView
     let _ = started.send(SyncFigures { demanded: 2, ..before });
 }
 
-/// Knew of one damaged record, and finds another one in the last partition.
+/// Fakes a scrub with one earlier fault that finds another damaged record, in the requested or the last partition.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<PumpView>) {
     let fault = |partition, key, mended_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
@@ -399,8 +399,8 @@ impl Pump {
     }
 }
 
-/// What a causal keyspace says that its clients know: writes up to a counter. Of keys that start with "wide" it is
-/// every second one of many, which takes some KiB.
+/// The context that the fake node returns in a causal keyspace: the dots up to the counter `upto`. A key that starts
+/// with "wide" gets 2,000 non-adjacent dots, which take several KiB.
 pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     let dot = |counter| Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
     if key.partition_key.starts_with(b"wide") {
@@ -409,7 +409,7 @@ pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     (key.keyspace == KeyspaceId(3)).then(|| (5..=upto).map(dot).collect())
 }
 
-/// Keys that name a fault get it.
+/// Injects the error that the key names, if any.
 fn fault(key: &Key) -> Result<(), OpError> {
     match &key.partition_key[..] {
         b"timeout" => Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
@@ -486,12 +486,12 @@ fn keyspace(name: &str, n: u8) -> Keyspace {
     }
 }
 
-/// An epoch log of one: it applies what is proposed, at once.
+/// A fake epoch log that applies each proposal at once.
 pub(crate) struct FakeLog {
     state: watch::Sender<Arc<State>>,
-    /// What the pump of a real node would show of it.
+    /// The copy of the state that a real node's event loop would publish.
     shown: Arc<ArcSwap<State>>,
-    /// Who leads; without a leader proposals fail.
+    /// The current leader. Without a leader, proposals fail.
     pub leader: Mutex<Option<NodeId>>,
 }
 

@@ -1,4 +1,4 @@
-//! What stands behind a fake node: a store with figures only, and other nodes with a fixed report.
+//! Stubs for a fake node: a store that only reports statistics, and other nodes with a fixed report.
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
@@ -12,7 +12,7 @@ use mks_proto::v1::NodeReport;
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 
-/// Node 2 answers, and no other one.
+/// Stubs the reports of other nodes: node 2 responds, and all others refuse the connection.
 pub(crate) struct OtherNodes;
 
 impl Reports for OtherNodes {
@@ -24,7 +24,7 @@ impl Reports for OtherNodes {
     }
 }
 
-/// A store that is asked for its figures only.
+/// A store that holds no data and reports fixed statistics.
 #[derive(Clone, Copy)]
 pub(crate) struct Figures {
     pub free_bytes: u64,

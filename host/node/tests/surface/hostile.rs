@@ -1,4 +1,5 @@
-//! Strangers at the gRPC port: whatever they send, the node answers or hangs up, counts it, and lives on.
+//! Tests malformed and abusive input on the gRPC port. The node must respond or disconnect, count the input, and keep
+//! serving.
 
 use super::fake::{FakeNode, HELD, key, until};
 use super::http::{ask, raw};
@@ -21,14 +22,14 @@ use tonic_prost::ProstCodec;
 
 const PUT: &str = "/mks.v1.Kv/Put";
 
-/// Another idea of what a request looks like: field 1 is a number here.
+/// A message of an incompatible schema: field 1 is a number.
 #[derive(Clone, PartialEq, Message)]
 struct Stranger {
     #[prost(uint64, tag = "1")]
     number: u64,
 }
 
-/// Sends one HTTP/2 request as it is; returns the status of HTTP and of gRPC.
+/// Sends one raw HTTP/2 request, and returns the HTTP status and the gRPC status.
 async fn send(node: &FakeNode, request: Request<Body>) -> Option<(u16, Option<Code>)> {
     let stream = TcpStream::connect(node.grpc).await.unwrap();
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -59,14 +60,14 @@ async fn lives(node: &FakeNode) {
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_http2_are_cut_off() {
+async fn invalid_http2_closes_the_connection_and_is_counted() {
     let node = FakeNode::start().await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let inputs = [
         [0xFF; 64].to_vec(),
         b"short".to_vec(),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a greeting in TLS".to_vec(),
-        // A frame of 16 MiB, a frame of settings that is cut short, headers of no stream.
+        // A frame of 16 MiB, a SETTINGS frame of invalid length, and a DATA frame for a stream that was never opened.
         [&preface[..], b"\xff\xff\xff\x00\x00\x00\x00\x00\x01"].concat(),
         [&preface[..], b"\x00\x00\x05\x04\x00\x00\x00\x00\x00hello"].concat(),
         [&preface[..], b"\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x09x"].concat(),
@@ -85,7 +86,7 @@ async fn bytes_that_are_no_http2_are_cut_off() {
 }
 
 #[tokio::test]
-async fn whoever_speaks_http1_is_told_where_they_are() {
+async fn an_http1_request_on_the_grpc_port_gets_status_505() {
     let node = FakeNode::start().await;
     let answer = raw(node.grpc, b"GET /health HTTP/1.1\r\nhost: n\r\n\r\n").await;
     let answer = String::from_utf8(answer).unwrap();
@@ -95,7 +96,7 @@ async fn whoever_speaks_http1_is_told_where_they_are() {
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_is_no_fault() {
+async fn a_connection_without_data_is_not_counted_as_malformed() {
     let node = FakeNode::start().await;
     drop(TcpStream::connect(node.grpc).await.unwrap());
     lives(&node).await;
@@ -103,7 +104,7 @@ async fn a_connection_that_says_nothing_is_no_fault() {
 }
 
 #[tokio::test]
-async fn messages_that_are_none_are_refused_and_counted() {
+async fn malformed_messages_are_refused_and_counted() {
     let node = FakeNode::start().await;
     let grpc = "application/grpc";
     let huge = unframed(b"\0\xff\xff\xff\xffx");
@@ -163,7 +164,7 @@ async fn metadata_has_a_limit() {
 }
 
 #[tokio::test]
-async fn nesting_is_no_way_in() {
+async fn a_deeply_nested_message_is_refused() {
     let node = FakeNode::start().await;
     // Field 1 within field 1, a thousand times.
     let mut nested = Vec::new();
@@ -180,7 +181,7 @@ async fn nesting_is_no_way_in() {
 }
 
 #[tokio::test]
-async fn a_session_in_another_language_ends_with_an_error() {
+async fn a_session_with_an_incompatible_schema_ends_with_an_error() {
     let node = FakeNode::start().await;
     let mut client = Grpc::new(node.channel().await);
     client.ready().await.unwrap();
@@ -200,7 +201,7 @@ async fn a_session_in_another_language_ends_with_an_error() {
     lives(&node).await;
 }
 
-/// Fields of a newer client are none of an older node's business.
+/// An older node must ignore the fields that a newer client adds.
 #[tokio::test]
 async fn fields_that_are_unknown_are_skipped() {
     let node = FakeNode::start().await;
@@ -214,7 +215,7 @@ async fn fields_that_are_unknown_are_skipped() {
 }
 
 #[tokio::test]
-async fn calls_that_are_given_up_leave_nothing_behind() {
+async fn cancelled_calls_do_not_stop_the_node_from_serving() {
     let node = FakeNode::start().await;
     let stream = TcpStream::connect(node.grpc).await.unwrap();
     let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
@@ -223,7 +224,7 @@ async fn calls_that_are_given_up_leave_nothing_behind() {
     for round in 1..=200 {
         let request = request(PUT).header("content-type", "application/grpc").body(framed(bytes)).unwrap();
         if sender.ready().await.is_err() {
-            // The node hung up: that is an answer to a flood, too.
+            // Closing the connection is also a valid response to a flood.
             break;
         }
         let call = tokio::spawn(sender.send_request(request));
@@ -237,7 +238,7 @@ async fn calls_that_are_given_up_leave_nothing_behind() {
     lives(&node).await;
 }
 
-/// What is on its way when the node refuses a message belongs to no call any longer.
+/// After the node refuses a message, the rest of it still arrives, on a stream that is already closed.
 #[tokio::test]
 async fn large_messages_that_are_refused_do_not_end_the_connection() {
     let node = FakeNode::start().await;
@@ -266,7 +267,7 @@ async fn large_messages_that_are_refused_do_not_end_the_connection() {
     assert_eq!(sender.send_request(request).await.unwrap().headers().get(Status::GRPC_STATUS), None);
 }
 
-/// A client that lets the node send next to nothing of an answer before it reads.
+/// Connects with a 16 KiB flow-control window, so the node can send little of a response that the client does not read.
 async fn slow_client(node: &FakeNode) -> http2::SendRequest<Body> {
     let stream = TcpStream::connect(node.grpc).await.unwrap();
     let mut protocol = http2::Builder::new(TokioExecutor::new());
@@ -276,7 +277,7 @@ async fn slow_client(node: &FakeNode) -> http2::SendRequest<Body> {
     sender
 }
 
-/// Asks for a value, and reads nothing of it.
+/// Sends a get, and does not read the body of the response.
 async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -> Result<Response<Incoming>, Code> {
     let get = GetRequest { key: key(name), options: None }.encode_to_vec().leak();
     let request = request("/mks.v1.Kv/Get").header("content-type", "application/grpc").body(framed(get)).unwrap();
@@ -286,8 +287,8 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_do_not_fill_the_memory() {
-    // Five of these values fit, and one of a single connection.
+async fn unread_responses_do_not_exhaust_the_memory() {
+    // The memory budget fits five of these values in total, and one for each connection.
     let node = FakeNode::start_with(|handle| handle.intake = Intake::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();
@@ -298,12 +299,12 @@ async fn answers_that_nobody_reads_do_not_fill_the_memory() {
     let mut others = Vec::new();
     for _ in 0..4 {
         let mut other = slow_client(&node).await;
-        let answer = get_unread(&mut other, "large").await.expect("one that is slow stops nobody else");
+        let answer = get_unread(&mut other, "large").await.expect("a slow client does not block others");
         others.push((other, answer));
     }
     assert_eq!(ask(&node, "GET", "/get?key=large").await.error(), (503, "BUSY".into()));
     lives(&node).await;
-    assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small answers go on");
+    assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small responses are still sent");
 
     drop((first, others));
     let served = async {
@@ -311,11 +312,11 @@ async fn answers_that_nobody_reads_do_not_fill_the_memory() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), served).await.expect("there is room again for everybody");
+    tokio::time::timeout(Duration::from_secs(20), served).await.expect("the memory is released");
 }
 
 #[tokio::test]
-async fn more_calls_than_a_connection_may_have_wait_their_turn() {
+async fn calls_above_the_limit_of_a_connection_are_queued() {
     let node = FakeNode::start().await;
     let kv = node.kv().await;
     let total = 1_500;

@@ -1,4 +1,4 @@
-//! The HTTP surface.
+//! Tests the HTTP API.
 
 use super::fake::{FakeNode, HELD, until};
 use mks::net::Intake;
@@ -37,7 +37,7 @@ impl Page {
     }
 }
 
-/// Sends bytes as they are and reads until the node closes.
+/// Sends raw bytes, and reads until the node closes the connection.
 pub(crate) async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     // A node that refuses early may have closed its side already.
@@ -71,7 +71,7 @@ pub(crate) async fn ask(node: &FakeNode, method: &str, path: &str) -> Page {
 const KEYS: &str = "/v1/keyspaces/default/keys";
 
 #[tokio::test]
-async fn text_is_set_and_got_as_in_a_browser() {
+async fn text_values_can_be_set_and_read_with_urls_and_forms() {
     let node = FakeNode::start().await;
     assert_eq!(ask(&node, "GET", "/get?key=a").await.error(), (404, "NOT_FOUND".into()));
     assert_eq!(ask(&node, "GET", "/set?key=a&value=caf%C3%A9+au+lait").await.text(), "ok\n");
@@ -116,7 +116,7 @@ async fn raw_bodies_of_any_size_are_kept_as_they_are() {
 }
 
 #[tokio::test]
-async fn the_options_in_the_query_reach_the_pump() {
+async fn the_options_in_the_query_reach_the_event_loop() {
     let node = FakeNode::start().await;
     let query = "w=3&durability=sync&ttl_ms=9&deadline_ms=70&request_id=0000000000000000000000000000000a";
     ask_with(&node, "PUT", &format!("{KEYS}/k?{query}"), "", b"v").await;
@@ -139,9 +139,9 @@ async fn siblings_are_announced() {
     assert_eq!((&all["siblings"][0]["value"], &all["siblings"][1]["value_base64"]), (&"v".into(), &"b3RoZXI=".into()));
 }
 
-/// Each is answered with a status that fits and a typed reason, counted, and never seen by the pump.
+/// Each bad request gets a fitting status and a typed reason, is counted, and never reaches the event loop.
 #[tokio::test]
-async fn bad_input_is_an_error_and_nothing_else() {
+async fn bad_input_is_refused_and_has_no_effect() {
     let node = FakeNode::start().await;
     let long = "x".repeat(4_097);
     let mut expected = 0;
@@ -184,7 +184,7 @@ async fn bad_input_is_an_error_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn faults_of_the_cluster_have_a_status_that_fits() {
+async fn cluster_errors_map_to_http_statuses() {
     let node = FakeNode::start().await;
     for (key, status, reason, retry) in [
         ("timeout", 504, "TIMEOUT", false),
@@ -212,7 +212,7 @@ async fn an_oversized_body_is_refused_before_it_is_sent() {
     let page = parse(&raw(node.http, head.as_bytes()).await);
     assert_eq!(page.error(), (413, "TOO_LARGE".into()));
 
-    // Nobody knows how long a chunked body will be; it is cut off at the limit.
+    // The length of a chunked body is unknown in advance, so the node stops reading at the limit.
     let chunk = [&b"100000\r\n"[..], &[0; 1 << 20], b"\r\n"].concat();
     let head = format!("PUT {KEYS}/k HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n");
     let bytes = [head.as_bytes(), &chunk.repeat(5)].concat();
@@ -245,7 +245,7 @@ async fn a_page_of_another_site_can_not_write() {
     assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", "sec-fetch-site: none\r\n", b"").await.status, 200);
 }
 
-/// Browsers say nothing else over plain HTTP.
+/// Over plain HTTP, browsers send no `Sec-Fetch-Site` header, so `Origin` is the only evidence.
 #[tokio::test]
 async fn the_origin_of_a_page_decides_whether_it_can_write() {
     let origins = Arc::new(vec!["https://kv.example.org".to_owned()]);
@@ -264,11 +264,11 @@ async fn the_origin_of_a_page_decides_whether_it_can_write() {
             assert_eq!(ask_with(&node, method, path, headers, b"").await.status, status, "{method} {headers}");
         }
     }
-    assert_eq!(node.seen().len(), 8, "what is refused is not written");
+    assert_eq!(node.seen().len(), 8, "refused requests write nothing");
 }
 
 #[tokio::test]
-async fn a_browser_that_hides_the_page_asks_its_user_first() {
+async fn a_browser_write_of_unknown_origin_needs_a_confirmation() {
     let node = FakeNode::start().await;
     let browser = "user-agent: Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/150.0\r\n";
     let page = ask_with(&node, "GET", "/set?key=a&value=b", browser, b"").await;
@@ -281,7 +281,7 @@ async fn a_browser_that_hides_the_page_asks_its_user_first() {
     assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", &local, b"").await.text(), "ok\n");
 }
 
-/// As many clients do: they look at the answer when all is sent.
+/// Many clients read the response only after they have sent the whole request.
 #[tokio::test]
 async fn a_refusal_reaches_a_client_that_sends_everything_first() {
     let node = FakeNode::start().await;
@@ -297,7 +297,7 @@ async fn a_refusal_reaches_a_client_that_sends_everything_first() {
         let page = ask_with(&node, method, path, headers, &vec![0; 30 << 20]).await;
         assert_eq!(page.status, status, "{method} {path}");
     }
-    // The gRPC port says that it is not the HTTP port.
+    // The gRPC port responds with 505, which shows that it is not the HTTP port.
     let head = "PUT /v1/keyspaces/default/keys/k HTTP/1.1\r\nhost: n\r\ncontent-length: 31457280\r\n\r\n";
     let answer = raw(node.grpc, &[head.as_bytes(), &vec![0; 30 << 20]].concat()).await;
     assert_eq!(parse(&answer).status, 505);
@@ -325,14 +325,14 @@ async fn garbage_is_answered_or_cut_off_and_counted() {
         let answer = raw(node.http, input).await;
         let status = if answer.is_empty() { 0 } else { parse(&answer).status };
         assert!(status == 0 || (400..=505).contains(&status), "input {i}: {status}");
-        until("it is counted", || node.handle.metrics.malformed_count(Surface::Http) > before).await;
+        until("the input is counted", || node.handle.metrics.malformed_count(Surface::Http) > before).await;
     }
     assert!(node.seen().is_empty());
     assert_eq!(ask(&node, "GET", "/health").await.text(), "ok\n");
 }
 
 #[tokio::test]
-async fn readiness_says_why_not() {
+async fn the_readiness_check_reports_why_a_node_is_not_ready() {
     let node = FakeNode::start_forming().await;
     let page = ask(&node, "GET", "/ready").await;
     assert_eq!(page.error(), (503, "NOT_READY".into()));
@@ -346,7 +346,7 @@ async fn readiness_says_why_not() {
     assert_eq!(page.error(), (503, "NOT_READY".into()));
     assert!(page.text().contains("7 of about 12"), "{}", page.text());
     let refused = ask(&node, "GET", "/get?key=a").await;
-    assert_eq!(refused.error(), (503, "NOT_ADMITTED".into()), "at once: nobody would answer before it serves");
+    assert_eq!(refused.error(), (503, "NOT_ADMITTED".into()), "a starting node refuses at once");
 
     let node = FakeNode::start().await;
     assert_eq!(ask(&node, "GET", "/ready").await.text(), "ready\n");
@@ -375,7 +375,7 @@ async fn a_node_whose_clock_is_off_is_not_ready() {
 }
 
 #[tokio::test]
-async fn metrics_are_what_prometheus_reads() {
+async fn metrics_are_served_in_the_prometheus_and_openmetrics_formats() {
     let node = FakeNode::start().await;
     ask(&node, "GET", "/nowhere").await;
     let page = ask(&node, "GET", "/metrics").await;
@@ -399,19 +399,19 @@ async fn metrics_can_be_turned_off() {
 }
 
 #[tokio::test]
-async fn large_bodies_are_refused_while_others_fill_the_memory() {
+async fn bodies_above_the_memory_budget_are_refused() {
     let node = FakeNode::start_with(|handle| handle.intake = Intake::new(50_000)).await;
     let path = format!("{KEYS}/k");
     let refused = ask_with(&node, "PUT", &path, "", &[0; 70_000]).await;
     assert_eq!(refused.error(), (503, "BUSY".into()));
     assert!(refused.headers.contains_key("retry-after"));
     for _ in 0..3 {
-        assert_eq!(ask_with(&node, "PUT", &path, "", &[0; 40_000]).await.status, 200, "nothing of the others is left");
+        assert_eq!(ask_with(&node, "PUT", &path, "", &[0; 40_000]).await.status, 200, "the memory was released");
     }
 }
 
 #[tokio::test]
-async fn a_request_under_way_is_answered_when_the_node_stops() {
+async fn a_request_in_progress_is_answered_when_the_node_stops() {
     let node = FakeNode::start().await;
     let head =
         format!("PUT {KEYS}/{} HTTP/1.1\r\nhost: n\r\ncontent-length: 1\r\n\r\nv", str::from_utf8(HELD).unwrap());
@@ -419,7 +419,7 @@ async fn a_request_under_way_is_answered_when_the_node_stops() {
         let address = node.http;
         async move { parse(&raw(address, head.as_bytes()).await).status }
     });
-    until("it is under way", || node.held() == 1).await;
+    until("the request is in progress", || node.held() == 1).await;
     node.stop();
     node.release();
     assert_eq!(request.await.unwrap(), 200);
@@ -427,7 +427,7 @@ async fn a_request_under_way_is_answered_when_the_node_stops() {
 }
 
 #[tokio::test]
-async fn no_write_loses_a_header_that_changes_its_meaning() {
+async fn a_write_never_ignores_a_header_that_changes_its_meaning() {
     let node = FakeNode::start().await;
     for (method, path) in [("PUT", format!("{KEYS}/k")), ("DELETE", format!("{KEYS}/k")), ("POST", "/set?key=k".into())]
     {
@@ -458,7 +458,7 @@ async fn only_pages_of_a_listed_origin_may_read_answers() {
 }
 
 #[tokio::test]
-async fn a_watch_has_a_status_other_than_200_only_for_errors_that_stay() {
+async fn a_watch_has_a_status_other_than_200_only_for_permanent_errors() {
     let page = ask(&FakeNode::start_forming().await, "GET", "/v1/keyspaces/default/watch?key=a").await;
     assert_eq!((page.status, &*page.headers["x-accel-buffering"]), (200, "no"));
     assert!(["event: error\n", "FORMING", "retry:"].iter().all(|part| page.text().contains(part)), "{}", page.text());

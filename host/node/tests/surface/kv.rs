@@ -1,4 +1,4 @@
-//! Unary calls.
+//! Tests the unary gRPC calls of the key-value API.
 
 use super::fake::{FakeNode, SINGLE, key};
 use bytes::Bytes;
@@ -36,7 +36,7 @@ fn reason(status: &Status) -> (Code, String) {
 }
 
 #[tokio::test]
-async fn what_is_put_is_found_until_it_is_deleted() {
+async fn a_value_is_readable_until_it_is_deleted() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let written = kv.put(put("k", "v")).await.unwrap().into_inner();
@@ -80,7 +80,7 @@ async fn every_item_of_a_batch_has_its_own_result() {
 }
 
 #[tokio::test]
-async fn the_options_of_a_request_reach_the_pump() {
+async fn the_options_of_a_request_reach_the_event_loop() {
     let node = FakeNode::start().await;
     let id = 77u128;
     let options = WriteOptions {
@@ -116,7 +116,7 @@ async fn the_earlier_of_two_deadlines_counts() {
 }
 
 #[tokio::test]
-async fn faults_of_the_cluster_arrive_with_what_was_left_behind() {
+async fn cluster_errors_report_their_reason_and_acknowledgements() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     for (name, code, word, acks) in [
@@ -130,20 +130,20 @@ async fn faults_of_the_cluster_arrive_with_what_was_left_behind() {
         assert_eq!(reason(&status), (code, word.into()));
         assert_eq!(detail_of(&status).unwrap().acks, acks, "{name}");
     }
-    assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 0, "the client is not to blame for any of them");
+    assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 0, "no request was malformed");
 }
 
 #[tokio::test]
-async fn a_forming_cluster_says_so() {
+async fn a_write_fails_with_forming_while_the_cluster_forms() {
     let node = FakeNode::start_forming().await;
     let status = node.kv().await.put(put("k", "v")).await.unwrap_err();
     assert_eq!(reason(&status), (Code::Unavailable, "FORMING".into()));
     assert!(status.message().contains("2 of 3"), "{}", status.message());
 }
 
-/// Each refused with a typed error, counted, and never seen by the pump.
+/// Each bad request is refused with a typed error, is counted, and never reaches the event loop.
 #[tokio::test]
-async fn bad_input_is_an_error_and_nothing_else() {
+async fn bad_input_is_refused_and_has_no_effect() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let mut expected = 0;
@@ -151,7 +151,7 @@ async fn bad_input_is_an_error_and_nothing_else() {
         assert_eq!(reason(&status), (code, word.to_owned()), "{what}: {}", status.message());
         expected += 1;
         assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), expected, "{what}");
-        assert!(node.seen().is_empty(), "{what} reached the pump");
+        assert!(node.seen().is_empty(), "{what} reached the event loop");
     };
     let long = |bytes: usize| Bytes::from(vec![b'x'; bytes]);
     let keys = [
@@ -186,8 +186,8 @@ async fn bad_input_is_an_error_and_nothing_else() {
         ("w > n of this keyspace", beyond),
         ("w = 257, which is 1 in a byte", put_with(WriteOptions { w: Some(257), ..none() })),
         ("an unknown durability", put_with(WriteOptions { durability: 9, ..none() })),
-        ("no time at all", put_with(WriteOptions { deadline_ms: Some(0), ..none() })),
-        ("all the time in the world", put_with(WriteOptions { deadline_ms: Some(u64::MAX), ..none() })),
+        ("a deadline of zero", put_with(WriteOptions { deadline_ms: Some(0), ..none() })),
+        ("an unbounded deadline", put_with(WriteOptions { deadline_ms: Some(u64::MAX), ..none() })),
         ("more zones than owners", put_with(WriteOptions { node_confirms: 4, ..none() })),
         ("half a request id", put_with(WriteOptions { request_id: long(8), ..none() })),
     ] {
@@ -211,14 +211,14 @@ async fn bad_input_is_an_error_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn large_messages_are_refused_while_others_fill_the_memory() {
+async fn messages_above_the_memory_budget_are_refused() {
     let node = FakeNode::start_with(|handle| handle.intake = Intake::new(50_000)).await;
     let mut kv = node.kv().await;
     let put = |bytes: usize| PutRequest { key: key("k"), value: vec![0; bytes].into(), options: None };
     let refused = kv.put(put(100_000)).await.unwrap_err();
     assert_eq!((refused.code(), detail_of(&refused).unwrap().reason.as_str()), (Code::ResourceExhausted, "BUSY"));
     for _ in 0..3 {
-        kv.put(put(40_000)).await.expect("nothing of the others is left");
+        kv.put(put(40_000)).await.expect("earlier messages released their memory");
     }
     assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 0);
 }
@@ -251,7 +251,7 @@ async fn a_call_after_its_deadline_is_not_started() {
     let mut request = Request::new(get("k"));
     request.metadata_mut().insert("grpc-timeout", "0m".parse().unwrap());
     let status = node.kv().await.get(request).await.unwrap_err();
-    // Which of the two a client sees depends on whether its own library or the node is quicker to say so.
+    // The status code depends on whether the client's library or the node notices the expired deadline first.
     assert!(matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled), "{status:?}");
     assert!(node.seen().is_empty());
 }

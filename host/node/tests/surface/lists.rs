@@ -36,7 +36,7 @@ fn reason(status: Status) -> (String, String) {
 }
 
 #[tokio::test]
-async fn pages_lead_to_the_end_in_both_directions() {
+async fn pagination_returns_all_items_in_both_directions() {
     let node = filled("").await;
     let mut kv = node.kv().await;
     for reverse in [false, true] {
@@ -62,7 +62,7 @@ async fn pages_lead_to_the_end_in_both_directions() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused_with_its_cause() {
+async fn invalid_ranges_and_scans_are_refused_with_the_cause() {
     let node = filled("").await;
     let mut kv = node.kv().await;
     let next = kv.range(RangeRequest { limit: Some(1), ..range() }).await.unwrap().into_inner().next;
@@ -93,7 +93,7 @@ async fn what_makes_no_sense_is_refused_with_its_cause() {
 }
 
 #[tokio::test]
-async fn a_scan_goes_on_from_its_token_and_segments_share_the_keys() {
+async fn a_scan_resumes_from_its_token_and_segments_divide_the_keys() {
     let node = filled(CARTS).await;
     let mut kv = node.kv().await;
     let request = ScanRequest { keyspace: CARTS.into(), limit: Some(2), ..ScanRequest::default() };
@@ -124,7 +124,7 @@ async fn a_scan_goes_on_from_its_token_and_segments_share_the_keys() {
 }
 
 #[tokio::test]
-async fn a_node_serves_as_many_scans_as_it_may() {
+async fn a_node_serves_at_most_scans_max_scans() {
     let limits = Limits { scans_max: 1, ..Limits::default() };
     let node = FakeNode::start_with(|handle| handle.scans = mks::service::pace::Scans::new(&limits)).await;
     let place = node.handle.scans.enter().unwrap();
@@ -177,7 +177,7 @@ async fn messages_of_a_scan_fit_a_default_client_whatever_makes_items_large() {
 }
 
 #[tokio::test]
-async fn a_watch_that_makes_no_sense_or_has_no_room_is_refused_with_its_cause() {
+async fn an_invalid_watch_or_one_over_the_limit_is_refused_with_the_cause() {
     let node = FakeNode::start().await;
     let mut kv = node.kv().await;
     let watch = || WatchRequest { key: note("", "notes", "a"), ..WatchRequest::default() };
@@ -212,12 +212,12 @@ async fn http_carries_a_session_token_in_a_header_also_for_absent_keys() {
         token.clone_from(&page.headers["mks-session"]);
     }
     let last = node.seen().pop().unwrap();
-    assert_eq!(last.session.unwrap().latest(last.operation.key().unwrap()).unwrap().0, 2, "that of the delete");
+    assert_eq!(last.session.unwrap().latest(last.operation.key().unwrap()).unwrap().0, 2, "the delete's timestamp");
     assert_eq!(send("GET", &token[..12]).await.error(), (400, "BAD_TOKEN".into()));
     node.stopped().await;
 }
 
-/// The refusal of an unknown parameter lists those that the node knows.
+/// The test gets the accepted parameters from the error for an unknown parameter, which lists them.
 #[tokio::test]
 async fn the_openapi_description_has_exactly_the_parameters_that_the_node_takes() {
     let node = FakeNode::start().await;

@@ -1,4 +1,4 @@
-//! The surfaces of a node over real sockets, in front of a pump that is a map.
+//! Tests a node's gRPC and HTTP APIs over real sockets, with a fake event loop that stores data in a map.
 
 mod access;
 mod admin;

@@ -1,4 +1,4 @@
-//! Uploads of plugins that make no sense, and names that mean nothing.
+//! Tests that invalid plugin uploads and unknown plugin names are refused.
 
 use super::fake::FakeNode;
 use mks_proto::detail_of;
@@ -12,7 +12,7 @@ fn said(status: &Status) -> (Code, String, String) {
 }
 
 #[tokio::test]
-async fn uploads_that_end_early_or_are_too_large_or_nothing_are_refused_and_leave_nothing() {
+async fn truncated_oversized_or_invalid_uploads_are_refused_and_leave_no_file() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     let piece = |total_bytes, piece: &'static [u8]| InstallPluginRequest { total_bytes, piece: piece.into() };
@@ -36,7 +36,7 @@ async fn uploads_that_end_early_or_are_too_large_or_nothing_are_refused_and_leav
 }
 
 #[tokio::test]
-async fn what_is_said_of_no_plugin_is_refused_with_what_there_is() {
+async fn an_unknown_plugin_is_refused_with_a_hint_to_install_it() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     for plugin in ["", "biggest", "biggest@1.0.0", "0123456789abcdef"] {

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-/// Who is served: Stranger, Reader, Writer, Operator, Admin. The stranger has no credential.
+/// The clients that may use each method: Stranger, Reader, Writer, Operator, Admin. The stranger has no credential.
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
@@ -124,7 +124,7 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
             let name = format!("{} {}", verb.replace("HEAD", "GET"), path.trim_start_matches("/v1/keyspaces/default"));
             let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);
-            // Each user learns that a path does not exist.
+            // Every authenticated user gets 404 for a path that does not exist.
             let others = if route == "/unlisted" { "-RWOA" } else { "-----" };
             assert_eq!(row(&tokens, serves).await, expected(&name).unwrap_or(others), "{verb} {path}");
         }

@@ -1,4 +1,4 @@
-//! Pipelined operations.
+//! Tests pipelined operations in gRPC sessions.
 
 use super::access::with_token;
 use super::fake::{FakeNode, HELD, key, until};
@@ -41,17 +41,17 @@ impl Client {
         self.requests.send(SessionRequest { operations }).await.unwrap();
     }
 
-    /// The result of one operation, as a word.
+    /// Runs one operation, and returns its result as a short string.
     pub(crate) async fn ask(&mut self, operation: Operation) -> String {
         self.send([(1, operation)]).await;
         word(&self.results(1).await[0]).1
     }
 
-    /// Results until there are as many.
+    /// Receives results until there are at least `count`.
     async fn results(&mut self, count: usize) -> Vec<SessionResult> {
         let mut results = Vec::new();
         while results.len() < count {
-            results.extend(self.responses.message().await.unwrap().expect("the session goes on").results);
+            results.extend(self.responses.message().await.unwrap().expect("the session stays open").results);
         }
         results
     }
@@ -96,7 +96,7 @@ fn words(results: &[SessionResult]) -> BTreeSet<(u64, String)> {
 }
 
 #[tokio::test]
-async fn every_operation_is_answered_under_its_own_number() {
+async fn every_result_has_the_id_of_its_operation() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     let items = vec![BatchItem { key: key("b"), ..BatchItem::default() }; 3];
@@ -140,7 +140,8 @@ async fn malformed_operations_are_answered_in_line() {
     assert_eq!(node.seen().len(), 1);
 }
 
-/// More than the window is sent, as one frame and as many; never more than the window is under way.
+/// The client sends more operations than the window, in one frame and in many. At most one window of them is in
+/// progress.
 #[tokio::test]
 async fn a_session_reads_no_further_than_its_window() {
     let node = FakeNode::start().await;
@@ -161,7 +162,7 @@ async fn a_session_reads_no_further_than_its_window() {
     while answered.len() < total {
         let open = (total - answered.len()).min(SESSION_WINDOW);
         until("the window fills", || node.held() >= open).await;
-        // Whoever would read on has had every chance.
+        // Yield, so that a session that reads beyond its window has the chance to do so.
         tokio::task::yield_now().await;
         assert_eq!(node.held(), open);
         let released = node.release();
@@ -176,18 +177,18 @@ async fn large_results_are_split_into_responses_that_clients_accept() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     client.send([(0, put("held", vec![b'x'; 900 << 10]))]).await;
-    until("it is held", || node.held() == 1).await;
+    until("the call is held", || node.held() == 1).await;
     node.release();
     client.results(1).await;
     client.send((1..=40).map(|id| (id, get(HELD)))).await;
     until("all are held", || node.held() == 40).await;
     node.release();
-    // A client library of ours refuses messages above 4 MiB, which would fail this.
+    // The gRPC client refuses messages above 4 MiB, so this fails if the results are not split.
     assert_eq!(client.results(40).await.len(), 40);
 }
 
 #[tokio::test]
-async fn a_large_result_does_not_travel_with_a_smaller_one_if_clients_would_refuse_both() {
+async fn two_results_are_sent_separately_if_together_they_exceed_the_client_limit() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     let value = |kib: usize| vec![b'x'; kib << 10];
@@ -195,7 +196,7 @@ async fn a_large_result_does_not_travel_with_a_smaller_one_if_clients_would_refu
     until("both are held", || node.held() == 2).await;
     node.release();
     client.results(2).await;
-    // The last one is answered first.
+    // `release` replies to the last operation first.
     client.send([(3, get("held large")), (4, get("held small"))]).await;
     until("both are held again", || node.held() == 2).await;
     node.release();
@@ -203,17 +204,17 @@ async fn a_large_result_does_not_travel_with_a_smaller_one_if_clients_would_refu
 }
 
 #[tokio::test]
-async fn results_that_have_no_room_are_refused_and_writes_are_not() {
-    // One such value fits.
+async fn reads_above_the_memory_budget_are_refused_and_writes_are_not() {
+    // The connection's memory budget fits one value of 200 KiB.
     let node = FakeNode::start_with(|handle| handle.intake = Intake::new(1 << 20)).await;
     let mut client = Client::connect(&node).await;
     client.send([(0, put(HELD, vec![b'x'; 200 << 10]))]).await;
-    until("it is held", || node.held() == 1).await;
+    until("the call is held", || node.held() == 1).await;
     node.release();
     client.results(1).await;
     client.send([(1, get(HELD)), (2, get(HELD)), (3, get(HELD)), (4, put(HELD, vec![b'x'; 200 << 10]))]).await;
     until("all are held", || node.held() == 4).await;
-    // The last one is answered first.
+    // `release` replies to the last operation first.
     node.release();
     let short = |result: &SessionResult| {
         let (id, word) = word(result);
@@ -223,17 +224,17 @@ async fn results_that_have_no_room_are_refused_and_writes_are_not() {
     assert_eq!(client.results(4).await.iter().map(short).collect::<BTreeSet<_>>(), expected.into());
 
     client.send([(5, get(HELD))]).await;
-    until("it is held", || node.held() == 1).await;
+    until("the call is held", || node.held() == 1).await;
     node.release();
-    assert_eq!(short(&client.results(1).await[0]), (5, "xxxxxxx".into()), "what was read makes room");
+    assert_eq!(short(&client.results(1).await[0]), (5, "xxxxxxx".into()), "reading a result frees its memory");
 }
 
 #[tokio::test]
-async fn a_message_above_the_limit_is_refused_and_the_session_goes_on() {
+async fn a_message_above_the_limit_is_refused_and_the_session_continues() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     client.send([(1, put(HELD, "x"))]).await;
-    until("it is held", || node.held() == 1).await;
+    until("the call is held", || node.held() == 1).await;
     let large = node.handle.limits.batch_bytes_max;
     client.send([(2, get("a")), (3, put("k", vec![0; 2 * large]))]).await;
     client.send([(4, put("k", "x"))]).await;
@@ -245,11 +246,11 @@ async fn a_message_above_the_limit_is_refused_and_the_session_goes_on() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_leaves_nothing_behind() {
+async fn a_client_that_disconnects_closes_its_session() {
     let node = FakeNode::start().await;
     let client = Client::connect(&node).await;
     client.send((0..10).map(|id| (id, get(HELD)))).await;
-    until("they are under way", || node.held() == 10).await;
+    until("the calls are in progress", || node.held() == 10).await;
     assert_eq!(node.handle.metrics.sessions_open(), 1);
     drop(client);
     until("the session is closed", || node.handle.metrics.sessions_open() == 0).await;
@@ -258,24 +259,24 @@ async fn a_client_that_goes_away_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_said_all_still_hears_every_answer() {
+async fn a_client_that_half_closes_its_session_still_gets_every_result() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     client.send((0..5).map(|id| (id, get(HELD)))).await;
     let (closed, _) = mpsc::channel(1);
     client.requests = closed;
-    until("they are under way", || node.held() == 5).await;
+    until("the calls are in progress", || node.held() == 5).await;
     node.release();
     assert_eq!(client.results(5).await.len(), 5);
     assert!(client.ending().await.is_none());
 }
 
 #[tokio::test]
-async fn a_node_that_stops_answers_what_it_began() {
+async fn a_stopping_node_answers_the_operations_in_progress() {
     let node = FakeNode::start().await;
     let mut client = Client::connect(&node).await;
     client.send([(1, put(HELD, "v"))]).await;
-    until("it is under way", || node.held() == 1).await;
+    until("the call is in progress", || node.held() == 1).await;
     node.stop();
     node.release();
     assert_eq!(word(&client.results(1).await[0]), (1, "written".into()));

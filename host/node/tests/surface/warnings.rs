@@ -1,4 +1,4 @@
-//! Each kind of warning is triggered, and shows with the same code in all places.
+//! Triggers each kind of warning, and checks that the admin API, the CLI, the dashboard and the metrics show its code.
 
 use super::access::Guarded;
 use super::fake::{FakeNode, SINGLE, open_store, own_plugins, security};
@@ -32,7 +32,7 @@ fn has(warnings: &Value, code: Code) -> bool {
     warnings.as_array().unwrap().iter().any(|warning| warning["code"] == code.word() && warning["command"] != "")
 }
 
-/// The codes that were seen everywhere.
+/// The warning codes that were found in the admin API, the CLI, the dashboard and the metrics.
 #[derive(Default)]
 struct Seen(Vec<Code>);
 
@@ -94,7 +94,7 @@ async fn of_the_cluster(seen: &mut Seen) {
     let codes = [Code::NoLeader, Code::NodeDown, Code::NodeNotConnected, Code::ClockOffset, Code::TimestampsAhead];
     seen.everywhere(&node, &codes).await;
     seen.everywhere(&node, &[Code::QuorumMissing, Code::NodeNotAccepted, Code::WeightTooSmall, Code::MoveFails]).await;
-    assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "a new cluster has had no time for it");
+    assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "a new cluster has had no time for GC");
     node.log.edit(|state| (state.asked, state.epoch) = (1, Epoch(50)));
     assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "moves begin many epochs within seconds");
     node.log.edit(|state| (0..9).for_each(|_| _ = state.apply(&Entry::Advance).unwrap()));
@@ -137,7 +137,7 @@ async fn of_memory(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
 }
 
-/// The files of a node whose certificate lasts a day, and whose CA has signed another CA.
+/// Writes the TLS files of a node whose certificate is valid for one day, and whose CA has signed another CA.
 fn certificates(home: &Path) -> Tls {
     let file = |name: &str, text: &str| {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(home.join(name)).unwrap();
@@ -168,7 +168,7 @@ async fn of_security(seen: &mut Seen) {
     ask(&node, "GET", "/get?key=k").await;
     let is_there =
         |code: Code| mks::service::status::warnings(&node.handle).iter().any(|warning| warning.code == code.word());
-    super::fake::until("the threads have seen it", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
+    super::fake::until("both warnings appear", || is_there(Code::FileNotLoaded) && is_there(Code::AuditLinesLost))
         .await;
     seen.everywhere(&node, &[Code::Insecure, Code::CertificateExpires, Code::CertificateInvalid, Code::CaTooWide])
         .await;
@@ -177,7 +177,7 @@ async fn of_security(seen: &mut Seen) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics_and_the_dashboard() {
-    // These two are about one answer, not about the node. The other tests here trigger them.
+    // These two codes describe one response, not the node. The other tests in this file trigger them.
     let mut seen = Seen(vec![Code::NoReport, Code::Hidden]);
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;
@@ -212,7 +212,7 @@ async fn a_user_without_the_right_to_observe_learns_that_warnings_are_hidden() {
 }
 
 #[tokio::test]
-async fn in_a_pod_no_warning_sends_its_reader_to_a_machine() {
+async fn in_a_pod_warnings_suggest_kubectl_instead_of_a_machine() {
     let site = Arc::new(Site { inspect_command: "kubectl describe pod store-{node}-0".into(), ..Site::default() });
     let text = mks(&FakeNode::start_with(|handle| handle.site = site).await, &["status"]).await.text();
     assert!(text.contains("  run: kubectl describe pod store-3-0\n") && !text.contains("on the machine"), "{text}");
