@@ -1,4 +1,5 @@
-//! A node as a library: the sockets, disks, clocks and threads around `mks-logic`. It decides nothing about data.
+//! A node as a library: the sockets, disks, clocks and threads around `mks-logic`, which makes all decisions about
+//! data.
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 

@@ -1,7 +1,7 @@
-//! The gossip socket: one UDP port, every datagram [sealed](seal), and a `book` of where the members listen.
+//! The gossip transport: one UDP socket with [encrypted](crypto) datagrams, and an address book of the members.
 //!
-//! It carries bytes and proves their sender. What they mean, and whether the sender is a member, is for
-//! [`mks_logic::cluster::gossip`] to say.
+//! This module only carries bytes and authenticates their sender. [`mks_logic::cluster::gossip`] interprets the bytes,
+//! and checks that the sender is a member.
 
 use crate::format::keys::ClusterKeys;
 use bytes::Bytes;
@@ -22,19 +22,20 @@ pub use seal::DropReason;
 mod book;
 pub mod seal;
 
-/// Is told of every datagram that was dropped, going out or coming in. Called from the socket's tasks: be quick.
+/// Called for every dropped datagram, outgoing or incoming. It runs on the tasks that use the socket, so it must not
+/// block.
 pub type OnDrop = Arc<dyn Fn(DropReason) + Send + Sync>;
 
-/// How long to wait after the system failed to receive, so that a lasting failure does not spin.
+/// The pause after a receive error, so that a persistent error does not cause a busy loop.
 const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Gossip over `socket`. Must be called within a tokio runtime.
+/// Splits `socket` into a gossip sender and receiver. Must be called within a tokio runtime.
 ///
-/// `key` is the cluster's secret and `cluster` its id, both known to a node before it has an incarnation; until it has
-/// one, it sends nothing.
+/// `key` is the cluster key and `cluster` the cluster id. A node has both before it has an incarnation, but sends
+/// nothing until then.
 ///
 /// # Errors
-/// The socket can't be used without blocking, or the system has no random bytes.
+/// If the socket can't be set to non-blocking, or the system has no random bytes.
 pub fn open(
     socket: StdUdpSocket,
     key: &ClusterKeys,
@@ -60,9 +61,9 @@ pub fn open(
     Ok((sender, receiver))
 }
 
-/// The sending half.
+/// The sending half of the gossip socket.
 pub struct GossipSender {
-    /// Not tokio's: that one refuses to send until its reactor has seen the socket writable once.
+    /// A std socket, because a tokio socket refuses to send until the reactor has seen it become writable.
     socket: StdUdpSocket,
     is_ipv6: bool,
     sealer: Sealer,
@@ -76,7 +77,8 @@ impl fmt::Debug for GossipSender {
 }
 
 impl GossipSender {
-    /// Seals `data` and sends it, now or never: gossip that waits is worth nothing. What can't be sent is counted.
+    /// Encrypts `data` and sends it without waiting, as delayed gossip is useless. A datagram that can't be sent is
+    /// dropped and counted.
     pub fn try_send(&self, to: SocketAddr, incarnation: Incarnation, data: &[u8]) {
         let mut datagram = [0; SEALED_BYTES_MAX];
         let sent = self
@@ -88,12 +90,11 @@ impl GossipSender {
         }
     }
 
-    /// Whether the socket is of the sixth version.
     pub(crate) const fn is_ipv6(&self) -> bool {
         self.is_ipv6
     }
 
-    /// A socket of the sixth version reaches the fourth under mapped addresses only.
+    /// Maps an IPv4 address to IPv6 if this is an IPv6 socket, which reaches IPv4 peers only by mapped addresses.
     fn reachable(&self, to: SocketAddr) -> SocketAddr {
         match to {
             SocketAddr::V4(v4) if self.is_ipv6 => SocketAddr::from((v4.ip().to_ipv6_mapped(), v4.port())),
@@ -102,11 +103,11 @@ impl GossipSender {
     }
 }
 
-/// The receiving half.
+/// The receiving half of the gossip socket.
 pub struct GossipReceiver {
     socket: UdpSocket,
     opener: Opener,
-    /// One byte more than a datagram may have: what fills it is too long.
+    /// One byte longer than the largest datagram, so that an oversized datagram is detected.
     buffer: Box<[u8; SEALED_BYTES_MAX + 1]>,
     on_drop: OnDrop,
 }
@@ -118,16 +119,17 @@ impl fmt::Debug for GossipReceiver {
 }
 
 impl GossipReceiver {
-    /// Where the socket listens.
+    /// The address that the socket is bound to.
     ///
     /// # Errors
-    /// Those of the system.
+    /// If the system call fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket.local_addr()
     }
 
-    /// The next datagram whose seal is right: its sender, the sender's incarnation, and what it says. All others are
-    /// counted and dropped. A flood of them can't keep the task from yielding, because tokio's budget counts each.
+    /// Returns the sender, the sender's incarnation and the payload of the next authentic datagram. Other datagrams are
+    /// counted and dropped. The task yields even under a flood, because each datagram uses up tokio's cooperative
+    /// budget.
     ///
     /// Cancel safe: a call that is dropped loses no datagram.
     pub async fn recv(&mut self) -> (NodeId, Incarnation, Bytes) {
@@ -154,7 +156,7 @@ mod tests {
     use tokio::time::timeout;
 
     const KEY: [u8; 32] = [7; 32];
-    /// Far longer than anything here takes: it only turns a hang into a failure.
+    /// Far longer than any of these tests takes. It only turns a hang into a failure.
     const PATIENCE: Duration = Duration::from_secs(20);
 
     type Drops = Arc<Mutex<BTreeMap<DropReason, u64>>>;
@@ -180,7 +182,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_datagram_is_counted_and_the_next_one_is_heard() {
+    async fn invalid_datagrams_are_counted_and_the_next_valid_one_is_received() {
         let (sender, _, _) = open(1);
         let (_, mut receiver, drops) = open(2);
         let address = receiver.local_addr().unwrap();
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_garbage_leaves_it_serving() {
+    async fn the_receiver_keeps_working_under_a_flood_of_garbage() {
         let (sender, _, _) = open(1);
         let (_, mut receiver, drops) = open(2);
         let address = receiver.local_addr().unwrap();
@@ -210,7 +212,7 @@ mod tests {
                 let bytes = (round * 100 + garbage).to_be_bytes().repeat(100);
                 stranger.send_to(&bytes, address).unwrap();
             }
-            // What overflows the socket's buffer is lost, as gossip may be: say it until it is heard.
+            // Datagrams that overflow the socket's buffer are lost, so resend until one arrives.
             let heard = async {
                 loop {
                     sender.try_send(address, Incarnation(5), b"hello");
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_sent_is_counted() {
+    async fn datagrams_that_cannot_be_sent_are_counted() {
         let (sender, receiver, drops) = open(1);
         let address = receiver.local_addr().unwrap();
         sender.try_send(address, Incarnation(0), b"too early");
@@ -239,7 +241,7 @@ mod tests {
     async fn a_dual_stack_socket_reaches_the_old_addresses() {
         let on_drop: OnDrop = Arc::new(|_| {});
         let Ok(socket) = StdUdpSocket::bind("[::]:0") else {
-            // Past the capture of the test runner, for the summary of `./dev test`.
+            // Bypass the test runner's output capture, so that the summary of `./dev test` shows the skip.
             let line = b"SKIPPED a_dual_stack_socket_reaches_the_old_addresses: this machine has no IPv6\n";
             std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
             return;

@@ -1,4 +1,4 @@
-//! What the members share: the epoch log (Raft), the plugins that it lists, and the gossip socket.
+//! Cluster coordination: the epoch log (Raft), the distribution of plugins, and the gossip transport.
 
 pub mod epoch_log;
 pub mod plugins;

@@ -1,11 +1,11 @@
-//! Tokens that say where a range, a scan or a watch continues. Any node takes them, whatever happens to the cluster.
+//! Continuation tokens for ranges, scans and watches. Every node accepts them, also after the cluster has changed.
 //!
 //! ```text
 //! 1 | check 8 | position
 //! ```
 //!
-//! The check is a hash of the cluster, the query and the position. So a token that is damaged, or of another query, is
-//! an error. The position is a sort key in a range, an engine key in a scan, and a list of cursors in a watch.
+//! The check is a hash of the cluster, the query and the position, so a token that is damaged or from another query is
+//! rejected. The position is a sort key in a range, an engine key in a scan, and a list of cursors in a watch.
 
 use blake3::Hasher;
 use bytes::Bytes;
@@ -15,12 +15,12 @@ use mks_logic::protocol::watch::{Cursor, Poll};
 const FORMAT: u8 = 1;
 const CHECK: usize = 8;
 
-/// Why bytes are no token for a query.
+/// A token is damaged, or belongs to another query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
 pub struct BadToken;
 
-/// The hash of what a client asks for.
+/// The hash state of a query's parameters, which binds a token to that query.
 struct Query(Hasher);
 
 impl Query {
@@ -52,41 +52,41 @@ impl Query {
     }
 }
 
-/// The part of engine keys that all of a list share.
+/// The engine key prefix that all keys of a range share. Empty for a scan.
 fn scope(span: &Span, scans: bool) -> &[u8] {
     let end = if scans { None } else { partition_key_end(&span.start) };
     end.map_or(&[], |end| &span.start[..end])
 }
 
-/// The token for what lies behind a boundary. `span` is any part of the list.
+/// Encodes the token that continues a range or scan at `boundary`. `span` may be any part of the query.
 #[must_use]
 pub fn seal(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
     Query::of_list(cluster, span, scans).seal(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
-/// The boundary in a token.
+/// Decodes the boundary at which a range or scan continues.
 ///
 /// # Errors
-/// When it is no token for this list.
+/// If the token is damaged or belongs to another query.
 pub fn open(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Result<Bytes, BadToken> {
     let position = Query::of_list(cluster, span, scans).open(token)?;
     Ok([scope(span, scans), position].concat().into())
 }
 
-/// The token with the cursors of a watch, which has at least one poll.
+/// Encodes the cursors of a watch as a token. `polls` must not be empty.
 #[must_use]
 pub fn seal_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
     Query::of_watch(cluster, polls).seal(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
-/// Gives the polls of a watch the cursors of a token.
+/// Restores the cursors of a watch's polls from a token.
 ///
 /// # Errors
-/// When it is no token for this watch.
+/// If the token is damaged or belongs to another watch.
 pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
     let position = Query::of_watch(cluster, polls).open(token)?;
-    // The length comes first, so a forged token can't make the node decode millions of cursors.
+    // Check the length prefix first, so that a forged token can't make the node decode millions of cursors.
     if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {
         return Err(BadToken);
     }
@@ -107,9 +107,9 @@ mod tests {
         Span::of_sort_keys(&key, 8, from.as_bytes(), None)
     }
 
-    /// Clients keep watch tokens over upgrades.
+    /// Clients keep watch tokens across upgrades, so the encoding must not change.
     #[test]
-    fn a_watch_token_keeps_its_form_and_fits_only_its_watch() {
+    fn a_watch_token_has_a_stable_encoding_and_fits_only_its_watch() {
         let poll =
             |from| [Poll { span: span("notes", from), show: Show::Values, cursor: Cursor::new(true), waits: false }];
         let source = Some(Source { node: NodeId(2), incarnation: Incarnation(3), position: 4 });
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_leads_back_to_its_place_from_any_page_of_its_list() {
+    fn a_token_yields_its_boundary_with_any_span_of_its_query() {
         let (first, later) = (span("notes", ""), span("notes", "2026"));
         let boundary = first.after(&[&first.start[..], b"2026-05"].concat());
         let token = seal(7, (&later, false), &boundary);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_of_another_list_is_refused_and_so_is_a_damaged_one() {
+    fn a_damaged_token_or_one_of_another_query_is_rejected() {
         let notes = span("notes", "");
         let token = seal(7, (&notes, false), &notes.after(&notes.start));
         let reverse = Span { reverse: true, ..notes.clone() };

@@ -1,4 +1,4 @@
-//! Why a client gets no good answer, in the one form that gRPC and HTTP share.
+//! The error type that the gRPC and HTTP APIs return to clients.
 
 mod reason;
 
@@ -9,30 +9,30 @@ use mks_logic::protocol::error::OpError;
 use mks_proto::v1::ErrorDetail;
 use tonic::Status;
 
-/// What went wrong and what was left behind.
+/// Why a request failed, and how much of it took effect.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Fault {
-    /// For programs.
+    /// The machine-readable cause.
     pub reason: Reason,
-    /// For people: what was wrong, with the value, and what to do next.
+    /// A human-readable description: what was wrong, with the value, and what to do next.
     pub message: String,
-    /// Owners that certainly did it ...
+    /// The number of owners that acknowledged the request.
     pub acks: u8,
-    /// ... of those that were needed ...
+    /// The number of acknowledgements that the quorum requires.
     pub needed: u8,
-    /// ... of all.
+    /// The number of owners of the key.
     pub owners: u8,
     /// The context token of an absent key; empty otherwise.
     pub context: Bytes,
     /// The next session token after a read of an absent key; empty otherwise.
     pub session: Bytes,
-    /// Other nodes that certainly keep it for an owner.
+    /// The number of fallback nodes that acknowledged a hint for an owner.
     pub hints: u8,
 }
 
 impl Fault {
-    /// A fault that left nothing behind.
+    /// An error of a request that no owner acknowledged.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             reason,
@@ -46,12 +46,12 @@ impl Fault {
         }
     }
 
-    /// The request makes no sense.
+    /// An error for an invalid request.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Reason::Invalid, message)
     }
 
-    /// The answer to a question that was not asked: only a bug makes it.
+    /// An internal error for a response whose kind does not match the request.
     #[must_use]
     pub fn wrong_answer() -> Self {
         Self::new(Reason::Internal, "the answer does not match the request; this is a bug of my-key-store")
@@ -108,7 +108,7 @@ mod tests {
     use tonic::Code;
 
     #[test]
-    fn a_lost_quorum_says_who_holds_the_version() {
+    fn a_lost_quorum_reports_how_many_owners_acknowledged() {
         let refused = "2 disks are full".to_owned();
         let error = OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 1, refused };
         let status = Status::from(Fault::from(&error));

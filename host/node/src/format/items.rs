@@ -1,11 +1,11 @@
-//! A key and its value as JSON: what HTTP returns for ranges, scans and watches, and the lines of `mks export`.
+//! Formats a key and its value as JSON, for HTTP ranges, scans and watches, and for the lines of `mks export`.
 //!
 //! ```json
 //! {"key": "user:1", "sort": "2026-05-01", "value": "text", "expires_ms": 1790000000000}
 //! ```
 //!
-//! Bytes that are no text stand as base64 under the same name with the ending `_base64`. A key with siblings has a list
-//! of them instead of its value.
+//! Bytes that are not UTF-8 are base64-encoded, and their field name gets the suffix `_base64`. A key with siblings has
+//! a list of siblings instead of a value.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,15 +16,15 @@ use serde_json::{Map, Value, json};
 /// How much of an item is shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
-    /// What an import needs.
+    /// The fields that an import needs.
     Data,
-    /// The same with the timestamp, and in causal keyspaces the context of the read.
+    /// The data and the timestamp, and in causal keyspaces also the context of the read.
     Answer,
-    /// No value, but its size.
+    /// Like [`Self::Answer`], but with the size of the value instead of the value.
     Keys,
 }
 
-/// Puts bytes under a name: as text if they are text, as base64 if not.
+/// Inserts `bytes` as the string `name` if they are UTF-8, and as `{name}_base64` otherwise.
 fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => into.insert(name.to_owned(), text.into()),
@@ -37,7 +37,7 @@ fn put_version(into: &mut Map<String, Value>, version: &Version, detail: Detail)
         put(into, "value", &version.value);
     }
     if detail != Detail::Data {
-        // A string: JSON numbers of many readers end at 2^53.
+        // The timestamp is a string, because many JSON parsers lose precision above 2^53.
         into.insert("written".to_owned(), version.written.to_string().into());
     }
     if version.expires_ms > 0 {
@@ -61,7 +61,7 @@ pub fn json(item: &Item, detail: Detail) -> Value {
     if let [version] = &versions[..] {
         put_version(&mut line, version, detail);
     } else {
-        // In an order that does not depend on who wrote them, so that equal data are equal lines.
+        // Sort by content, so that equal data gives equal lines regardless of which node wrote each sibling.
         versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
         let sibling = |version: &Version| {
             let mut sibling = Map::new();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn siblings_have_one_order() {
+    fn siblings_are_sorted_by_content() {
         let (one, other) = (item(&[(b"a", 0), (b"b", 0)]), item(&[(b"b", 0), (b"a", 0)]));
         assert_eq!(json(&one, Detail::Data), json(&other, Detail::Data));
         let answer = json(&one, Detail::Answer);

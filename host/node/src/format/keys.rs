@@ -1,4 +1,4 @@
-//! The cluster key in use.
+//! The cluster key, and the derivation of subkeys from it.
 
 /// The cluster key, and a second one that the node accepts while the key is rotated.
 #[derive(Clone, Copy)]
@@ -22,7 +22,7 @@ impl From<[u8; 32]> for ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Keys for one purpose, so that no signature fits another one.
+    /// Derives subkeys for one purpose, so that a signature made for one purpose is invalid for all others.
     pub(crate) fn derive(&self, purpose: &str) -> Self {
         let derive = |key: [u8; 32]| blake3::derive_key(purpose, &key);
         Self { own: derive(self.own), second: self.second.map(derive) }

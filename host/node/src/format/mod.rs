@@ -1,4 +1,4 @@
-//! The forms that clients and operators see: sizes, errors, warnings, signed tokens and JSON items.
+//! The formats that clients and operators see: sizes, errors, warnings, signed tokens and JSON items.
 
 pub mod size;
 pub mod keys;

@@ -1,4 +1,4 @@
-//! Numbers of bytes as people write them, in settings and on the command line.
+//! Parses human-readable byte sizes, in settings and on the command line.
 
 use serde::de::{Deserializer, Error, Unexpected, Visitor};
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 /// Reads `2000`, `64KB`, `512Mi` or `1.5 GiB`. All units are binary.
 ///
 /// # Errors
-/// For other texts.
+/// If `text` is not a size.
 pub fn parse(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a size; write it like 2000, 64KB or 1MB");
     let trimmed = text.trim();
@@ -21,7 +21,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
         _ => return Err(wrong()),
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // With three digits, the point may separate thousands.
+    // Three digits after the point are ambiguous, as the point may be a thousands separator.
     if fraction.len() > if shift == 0 { 0 } else { 2 } {
         return Err(wrong());
     }
@@ -29,7 +29,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
     Ok(u64::try_from((u128::from(digits) << shift) / 10_u128.pow(fraction.len() as u32)).unwrap_or(u64::MAX))
 }
 
-/// A setting that is a number of bytes, or a text for [`parse`].
+/// Deserializes a setting that is a number of bytes, or a string that [`parse`] accepts.
 pub(crate) fn setting<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<T, D::Error> {
     let bytes = deserializer.deserialize_any(Size)?;
     T::try_from(bytes).map_err(|_| Error::invalid_value(Unexpected::Unsigned(bytes), &Size))
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_people_write_them_and_never_guessed() {
+    fn sizes_with_units_are_parsed_and_ambiguous_ones_are_rejected() {
         for (text, bytes) in [("2000", 2_000), ("512Mi", 512 << 20), (" 1.5 GiB ", 1_536 << 20), ("64kb", 64 << 10)] {
             assert_eq!(parse(text), Ok(bytes), "{text}");
         }

@@ -1,15 +1,16 @@
-//! Context tokens: what a reader has seen of one key, in a form that clients keep and give back and can't make.
+//! Signs and verifies context tokens and session tokens. A context token holds the versions of one key that a client
+//! has read.
 //!
 //! ```text
 //! 1 | context, as `mks_logic::model::context` writes it | BLAKE3 tag 32
 //! ```
 //!
-//! The tag is over the version, the cluster, the keyspace, the key and the context, under a key that is derived from
-//! the cluster key. A context that nobody gave could name writes that are still to come, and they would vanish; so a
-//! token that was changed, made up, or given for another key or by another cluster is an error, never a context.
+//! The tag is a MAC over the format byte, the cluster, the keyspace, the key and the context. Its secret is derived
+//! from the cluster key. A forged context could cover future writes, which would then be lost. So a node rejects a
+//! token that was modified, forged, or issued for another key or cluster.
 //!
-//! Session tokens are `1 | session | tag 4` (see [`Session`]). Their timestamps raise those of writes,
-//! so they have a tag too.
+//! Session tokens are `1 | session | tag 4` (see [`Session`]). They are signed too, because their timestamps raise the
+//! timestamps of writes.
 
 use crate::format::cursor;
 use crate::format::keys::ClusterKeys;
@@ -25,32 +26,32 @@ use mks_logic::protocol::session::Session;
 use std::fmt;
 use std::sync::Arc;
 
-/// Longest token, bytes. Usual ones have less than a hundred.
+/// The size limit of a context token. Typical tokens have less than 100 bytes.
 pub const TOKEN_BYTES_MAX: usize = 128 << 10;
 
 const FORMAT: u8 = 1;
 const TAG: usize = blake3::OUT_LEN;
 const SESSION_TAG: usize = 4;
 
-/// Separates tokens from every other use of the cluster key.
+/// Key derivation contexts, which separate tokens from every other use of the cluster key.
 const KEY_CONTEXT: &str = "my-key-store 2026-11 causal context tokens, format 1";
 const SESSION_KEY_CONTEXT: &str = "my-key-store 2026-12 session tokens, format 1";
 
-/// Why bytes are no token of ours.
+/// Why a context token was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadToken {
     /// Longer than [`TOKEN_BYTES_MAX`].
     #[error("the context is {0} bytes, but a context has at most {TOKEN_BYTES_MAX}")]
     TooLong(usize),
-    /// Of a later release, or no token at all.
+    /// The token is malformed, or has the format of a later release.
     #[error("the context is invalid, or from a release that this node does not know")]
     Format,
-    /// The tag is wrong.
+    /// The MAC does not match.
     #[error("the context is not from this cluster and key, or was modified")]
     Forged,
 }
 
-/// Seals and opens the tokens of one cluster.
+/// Signs and verifies the tokens of one cluster.
 pub struct Tokens {
     keys: ClusterKeys,
     session_keys: ClusterKeys,
@@ -63,13 +64,14 @@ impl fmt::Debug for Tokens {
 }
 
 impl Tokens {
-    /// All nodes share the cluster key: a token of one is good at every other.
+    /// Derives the signing keys from the cluster key. All nodes share that key, so every node accepts the tokens of the
+    /// others.
     #[must_use]
     pub fn new(keys: &ClusterKeys) -> Self {
         Self { keys: keys.derive(KEY_CONTEXT), session_keys: keys.derive(SESSION_KEY_CONTEXT) }
     }
 
-    /// The token of a context.
+    /// Encodes and signs the context of `key` as a token.
     #[must_use]
     pub fn seal(&self, cluster: u128, key: &Key, context: &Context) -> Bytes {
         let mut token = vec![FORMAT];
@@ -79,10 +81,10 @@ impl Tokens {
         token.into()
     }
 
-    /// The context of a token.
+    /// Verifies a token and returns its context.
     ///
     /// # Errors
-    /// [`BadToken`]; whatever the bytes are.
+    /// [`BadToken`] if this cluster did not issue the token for `key`. No input causes a panic.
     pub fn open(&self, cluster: u128, key: &Key, token: &Bytes) -> Result<Context, BadToken> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(BadToken::TooLong(token.len()));
@@ -92,14 +94,14 @@ impl Tokens {
         }
         let sealed = token.slice(..token.len() - TAG);
         let tag: [u8; TAG] = token[sealed.len()..].try_into().map_err(|_| BadToken::Format)?;
-        // In constant time: how much of a guess is right must not show.
+        // `blake3::Hash` compares in constant time, so the timing does not reveal how much of a guessed tag is right.
         if self.keys.accepted().all(|secret| Self::tag(secret, cluster, key, &sealed) != tag) {
             return Err(BadToken::Forged);
         }
         Context::from_bytes(sealed.slice(1..)).map_err(|_| BadToken::Format)
     }
 
-    /// The token of a session: 201 bytes at most.
+    /// Encodes and signs a session as a token of at most 201 bytes.
     #[must_use]
     pub fn seal_session(&self, cluster: u128, session: &Session) -> Bytes {
         Self::session_token(&self.session_keys.own, cluster, session)
@@ -111,7 +113,8 @@ impl Tokens {
         [&[FORMAT], &content[..], &tag.as_bytes()[..SESSION_TAG]].concat().into()
     }
 
-    /// The session of a token; the format byte alone begins one. `None`: this cluster did not make the token.
+    /// Verifies a token and returns its session, or `None` if this cluster did not issue it. A token with only the
+    /// format byte starts a new session.
     #[must_use]
     pub fn open_session(&self, cluster: u128, token: &[u8]) -> Option<Session> {
         if token == [FORMAT] {
@@ -134,7 +137,7 @@ impl Tokens {
     }
 }
 
-/// Makes the tokens in the reply to one request. It is empty where the reply has none.
+/// Creates the tokens in the reply to one request. It holds no state if the reply needs no tokens.
 #[derive(Debug, Default)]
 pub struct Seals(Option<Box<Sealing>>);
 
@@ -143,13 +146,13 @@ struct Sealing {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// Of a page of a list: any part of the list, and whether it is a scan.
+    /// For a page of a range or scan: any span of that query, and whether the query is a scan.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
 
 impl Seals {
-    /// For the reply to this request.
+    /// Creates the signer for the reply to `request`.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
         // Data types have neither contexts nor session guarantees.
@@ -173,7 +176,7 @@ impl Seals {
         }
     }
 
-    /// The session token after this reply; empty: the request had none.
+    /// The updated session token after `reply`. Empty if the request had no session.
     #[must_use]
     pub fn seal_session(&self, reply: &Reply) -> Bytes {
         let Some(Sealing { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {
@@ -191,14 +194,14 @@ impl Seals {
         tokens.seal_session(*cluster, &session)
     }
 
-    /// The token of what was seen of one key of a page; empty: there is none.
+    /// The context token for one key of a page. Empty if there is no context.
     #[must_use]
     pub fn seal_item(&self, key: &Key, context: Option<&Context>) -> Bytes {
         let sealing = self.0.as_deref().zip(context);
         sealing.map(|(sealing, context)| sealing.tokens.seal(sealing.cluster, key, context)).unwrap_or_default()
     }
 
-    /// The token for the page behind this boundary; empty: there is none.
+    /// The token for the next page, which begins at the boundary `rest`. Empty if there is no next page.
     #[must_use]
     pub fn seal_next(&self, rest: Option<&Bytes>) -> Bytes {
         let list = self.0.as_deref().and_then(|sealing| Some((sealing.cluster, sealing.list.as_ref()?)));
@@ -208,7 +211,7 @@ impl Seals {
         list.zip(rest).map(seal).unwrap_or_default()
     }
 
-    /// The token of the context in the reply's part `part`, counted as the items of a batch are; empty: there is none.
+    /// The context token for the batch item at index `part`, which is 0 for a single key. Empty if there is no context.
     #[must_use]
     pub fn seal(&self, part: usize, context: Option<&Context>) -> Bytes {
         let of = |sealing: &Sealing, context: &Context| {
@@ -234,9 +237,9 @@ mod tests {
         (5..9).map(|counter| Dot { node: NodeId(1), incarnation: Incarnation(2), counter }).collect()
     }
 
-    /// Clients keep session tokens over upgrades.
+    /// Clients keep session tokens across upgrades, so the encoding must not change.
     #[test]
-    fn a_session_token_keeps_its_form_has_at_most_201_bytes_and_opens_only_unchanged() {
+    fn a_session_token_has_a_stable_encoding_of_at_most_201_bytes_and_detects_changes() {
         let (tokens, mut session) = (Tokens::new(&[1; 32].into()), Session::default());
         let mut write = |number: u64| {
             let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_gives_its_context_back_on_every_node_and_is_short() {
+    fn a_token_is_short_and_yields_its_context_on_every_node() {
         let token = Tokens::new(&[1; 32].into()).seal(CLUSTER, &key(), &context());
         assert_eq!(Tokens::new(&[1; 32].into()).open(CLUSTER, &key(), &token), Ok(context()));
         assert!(token.len() < 50, "{}", token.len());
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_good_for_its_key_and_its_cluster_alone() {
+    fn a_token_is_valid_only_for_its_key_and_cluster() {
         let tokens = Tokens::new(&[1; 32].into());
         let token = tokens.seal(CLUSTER, &key(), &context());
         let keys = [
@@ -286,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_was_changed_cut_or_made_up_is_none() {
+    fn a_modified_truncated_or_oversized_token_is_rejected() {
         let tokens = Tokens::new(&[1; 32].into());
         let token = tokens.seal(CLUSTER, &key(), &context());
         for at in 0..token.len() {

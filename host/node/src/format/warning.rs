@@ -7,9 +7,9 @@ pub use mks_proto::v1::Warning;
 /// What a warning is derived from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// What one node sees. A diagnosis collects it from all nodes.
+    /// The view of one node. A diagnosis collects these warnings from all nodes.
     Node,
-    /// The epoch log, which all nodes share. A diagnosis takes it from one node.
+    /// The epoch log, which all nodes share. A diagnosis takes these warnings from one node.
     Cluster,
 }
 
@@ -22,7 +22,6 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             const fn row(self) -> (&'static str, Severity, Scope) {
@@ -82,13 +81,12 @@ impl Code {
         self.row().0
     }
 
-    /// How urgent it is.
     #[must_use]
     pub const fn severity(self) -> Severity {
         self.row().1
     }
 
-    /// The scope of a warning. One of a newer release counts as that of a node.
+    /// The scope of a warning. An unknown code, from a newer release, has node scope.
     #[must_use]
     pub fn scope_of(warning: &Warning) -> Scope {
         Self::ALL.iter().find(|code| code.word() == warning.code).map_or(Scope::Node, |code| code.row().2)
@@ -101,7 +99,7 @@ impl Code {
         Warning { code, severity, text: text.into(), command: command.into(), machine: 0, steps: Vec::new() }
     }
 
-    /// A warning whose command belongs on the machine of a node.
+    /// A warning whose command must run on the machine of the node `machine`.
     #[must_use]
     pub fn warn_on(self, machine: NodeId, text: impl Into<String>, command: impl Into<String>) -> Warning {
         Warning { machine: machine.0, ..self.warn(text, command) }
@@ -111,7 +109,7 @@ impl Code {
 /// The command that shows the log of a node that runs under systemd.
 pub(crate) const SHOW_LOG: &str = "journalctl -u mks -n 50";
 
-/// A severity in metrics and in JSON.
+/// The name of a severity in metrics and in JSON.
 #[must_use]
 pub const fn severity_word(severity: Severity) -> &'static str {
     match severity {
@@ -121,7 +119,7 @@ pub const fn severity_word(severity: Severity) -> &'static str {
     }
 }
 
-/// One argument of a shell command. Operators copy these commands, so a name must stay a name.
+/// Quotes one argument of a shell command. Operators paste these commands, so the shell must not interpret a name.
 pub(crate) fn quoted(argument: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "/._-@:".contains(character);
     if !argument.is_empty() && argument.chars().all(is_plain) {
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shell_reads_a_quoted_argument_as_it_was() {
+    fn a_shell_reads_a_quoted_argument_unchanged() {
         for argument in ["/var/lib/mks", "", "my disk", "a'b; echo $(id) `id` \"\\"] {
             let command = format!("printf %s {}", quoted(argument));
             let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();

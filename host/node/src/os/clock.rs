@@ -1,4 +1,4 @@
-//! The only place that asks the operating system what time it is.
+//! Reads the wall clock and the monotonic clock. No other module reads the wall clock.
 
 use mks_logic::model::time::{Clocks, Hlc, Now};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
-/// A node's clocks: shared by the pump, which steps the logic with them, and the links, which stamp frames.
+/// A node's clocks. The event loop passes their time to the logic, and the peer connections put it into each frame.
 #[derive(Debug)]
 pub struct NodeClock {
     began: Instant,
@@ -15,31 +15,31 @@ pub struct NodeClock {
 }
 
 impl NodeClock {
-    /// Clocks that start now. `offset_ms` is added to the wall clock: zero, but for tests of skewed clocks.
+    /// Starts the monotonic clock at zero. `offset_ms` is added to the wall clock; only tests of clock skew set it.
     #[must_use]
     pub fn new(offset_ms: i64) -> Arc<Self> {
         Arc::new(Self { began: Instant::now(), offset_ms, latest: AtomicU64::new(0) })
     }
 
-    /// What time it is.
+    /// The current monotonic and wall-clock time.
     #[must_use]
     pub fn now(&self) -> Now {
         let wall_ms = wall_ms().saturating_add_signed(self.offset_ms);
         Now { mono_us: self.began.elapsed().as_micros() as u64, wall_ms }
     }
 
-    /// The moment that the logic calls `mono_us`.
+    /// Converts a monotonic time of the logic to an [`Instant`].
     #[must_use]
     pub fn moment(&self, mono_us: u64) -> Instant {
         self.began + Duration::from_micros(mono_us)
     }
 
-    /// The pump says what the logic's hybrid clock shows.
+    /// Publishes the latest value of the logic's hybrid logical clock (HLC). The event loop calls this.
     pub fn note(&self, latest: Hlc) {
         self.latest.store(latest.0, Ordering::Relaxed);
     }
 
-    /// What a frame says that leaves now: the hybrid clock, not behind the wall clock, and that one.
+    /// The clock values for an outgoing frame: the HLC, raised to at least the wall clock, and the wall clock.
     #[must_use]
     pub fn frame(&self) -> Clocks {
         let wall_ms = self.now().wall_ms;
@@ -47,9 +47,10 @@ impl NodeClock {
     }
 }
 
-/// The wall clock, milliseconds since 1970. Data are never stamped with it alone: it is for what people read.
+/// The wall clock, in milliseconds since 1970. It is for human-readable times; writes get their timestamps from the
+/// HLC.
 #[must_use]
 pub fn wall_ms() -> u64 {
-    // A clock before 1970 reads as 1970: every peer will say that it is off.
+    // A clock before 1970 reads as 1970, so every peer reports a clock offset.
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

@@ -1,4 +1,4 @@
-//! How far a node is with its start, and whether it is stopping.
+//! Tracks the progress of a node's startup and shutdown.
 
 use arc_swap::ArcSwapOption;
 use mks_logic::port::Store;
@@ -9,13 +9,14 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Opened {
-    /// The engine behind its adapters.
+    /// The storage engine, wrapped in its adapters.
     pub store: Arc<dyn Store>,
-    /// Names and versions of the adapters, or `none`.
+    /// Names and versions of the storage adapters, or `none`.
     pub adapter: String,
 }
 
-/// The start writes it, and the ports read it. A node opens its store, loads its digests, and then serves.
+/// The phase of a node: it opens its store, loads its digests, and then serves. The startup code writes the phase, and
+/// the API handlers read it.
 #[derive(Default)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Lifecycle {
@@ -23,27 +24,27 @@ pub struct Lifecycle {
     pub opened: OnceLock<Opened>,
     /// The progress of a copy of the store to another engine, as text.
     pub copying: ArcSwapOption<String>,
-    /// Records that were read to compute the digests.
+    /// The number of records read so far to compute the digests.
     pub digested: AtomicU64,
-    /// The node has handed over all its data, and leaves when load balancers have noticed that.
+    /// The node has handed over all its data. It exits after load balancers had time to notice.
     pub has_handed_over: AtomicBool,
     runs: AtomicBool,
     drains: AtomicBool,
 }
 
 impl Lifecycle {
-    /// The pump takes requests from now on.
+    /// Marks the event loop as accepting requests.
     pub fn run(&self) {
         self.runs.store(true, Ordering::Release);
     }
 
-    /// Whether the pump takes requests.
+    /// Whether the event loop accepts requests.
     #[must_use]
     pub fn runs(&self) -> bool {
         self.runs.load(Ordering::Acquire)
     }
 
-    /// The node is about to stop. It still serves, but is no longer ready.
+    /// Marks the node as about to stop. It still serves requests, but reports that it is not ready.
     pub fn drain(&self) {
         self.drains.store(true, Ordering::Relaxed);
     }

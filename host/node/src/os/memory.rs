@@ -1,7 +1,7 @@
-//! How a node divides its memory: `node.memory_bytes_max`, or the limit of its container.
+//! Divides a node's memory limit (`node.memory_bytes_max`, or the limit of its container) among its parts.
 //!
-//! The limit sizes the engine and the queues that grow with the load. The cache of outlines gets what they leave.
-//! It shrinks when the process nears the limit.
+//! The limit sizes the engine and the queues that grow with the load. The metadata cache gets the rest, and shrinks
+//! when the process nears the limit.
 
 mod machine;
 
@@ -11,15 +11,16 @@ use mks_logic::model::limits::Limits;
 
 const MIB: u64 = 1 << 20;
 
-/// What an idle node needs with its code, threads and digests, bytes.
+/// The memory that an idle node needs for its code, threads and digests.
 const BASE_BYTES: u64 = 96 * MIB;
-/// Without a limit, outlines get this part of the machine's memory, and at least this minimum.
+/// Without a memory limit, the metadata cache gets the machine's memory divided by this, or the minimum below if that
+/// is more.
 const OUTLINE_PARTS_OF_MACHINE: u64 = 16;
 const OUTLINE_BYTES_MIN: u64 = 32 * MIB;
-/// Without a limit: bytes of requests that are arriving, and of messages that wait for one other node.
+/// Without a memory limit: the buffer sizes for incoming requests, and for outgoing messages to one peer.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
-/// Without a limit, this number of the largest batches can arrive at once.
+/// Without a memory limit, the buffer for incoming requests holds at least this many batches of the largest size.
 const INTAKE_BATCHES: usize = 4;
 
 /// The memory that each part of a node may use, bytes.
@@ -29,11 +30,11 @@ pub struct Budget {
     pub limit: Option<u64>,
     /// Block cache and write buffers of each storage engine.
     pub engine: u64,
-    /// The cache of outlines.
+    /// The cache of record metadata.
     pub outlines: u64,
-    /// Requests that are arriving; and as much again for unread answers, and for unread pages of streams.
+    /// Requests that are being received. Unread responses and unread stream pages each have a budget of the same size.
     pub intake: usize,
-    /// Messages that wait for one other node.
+    /// Outgoing messages that are queued for one peer.
     pub outbox: usize,
     /// The configured limits, with the sizes of queues lowered to fit.
     pub limits: Limits,
@@ -53,10 +54,10 @@ impl Budget {
         }
     }
 
-    /// The same within a limit, for a node with this number of engines. Only the outlines may get more than before.
+    /// Fits this budget into `limit`, for a node with `engines` storage engines. Only the metadata cache can grow.
     ///
-    /// Beyond the base, engines get two fifths at most, and each of the large queues a sixteenth. The queues are seldom
-    /// full together, so the outlines get the rest and give way.
+    /// Of the memory above the base, the engines get at most two fifths, and each large queue a sixteenth. The queues
+    /// are seldom full together, so the metadata cache gets all that the engines leave, and shrinks under pressure.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);
@@ -81,7 +82,7 @@ impl Budget {
         }
     }
 
-    /// What the outlines may use now, given what they and the whole process use.
+    /// The size that the metadata cache may have now, given its current size and the resident size of the process.
     ///
     /// The process aims at three quarters of its limit. The rest is for bursts, and for memory that the allocator has
     /// not returned yet.
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_the_settings_hold_and_the_machine_sizes_the_outlines() {
+    fn without_a_limit_the_settings_apply_and_the_machine_sizes_the_meta_cache() {
         let budget = unlimited();
         assert_eq!((budget.engine, budget.outlines, &budget.limits), (256 * MIB, 1_024 * MIB, &Limits::default()));
         assert_eq!(budget.outlines_now(0, u64::MAX), 1_024 * MIB);
@@ -119,13 +120,13 @@ mod tests {
     }
 
     #[test]
-    fn a_large_limit_goes_to_the_outlines_and_raises_no_setting() {
+    fn a_large_limit_goes_to_the_meta_cache_and_raises_no_setting() {
         let budget = unlimited().within(65_536 * MIB, 1);
         assert_eq!(budget, Budget { limit: Some(65_536 * MIB), outlines: (65_536 - 96 - 256) * MIB, ..unlimited() });
     }
 
     #[test]
-    fn the_outlines_give_way_when_the_process_nears_its_limit() {
+    fn the_meta_cache_shrinks_when_the_process_nears_its_limit() {
         let budget = unlimited().within(1_000 * MIB, 1);
         assert_eq!(budget.outlines_now(0, 60 * MIB), budget.outlines);
         assert_eq!(budget.outlines_now(300 * MIB, 700 * MIB), 350 * MIB);

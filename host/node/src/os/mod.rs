@@ -1,4 +1,4 @@
-//! What the node takes from the operating system: time, thread priorities, memory limits, and the phases of the process.
+//! Operating system services: time, thread priorities, memory limits, and the lifecycle of the process.
 
 pub mod clock;
 pub(crate) mod priority;

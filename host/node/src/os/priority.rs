@@ -1,25 +1,26 @@
-//! Threads that take what others leave of the processors: clients would wait for them where cores are few.
+//! Lowers the CPU priority of background threads, so that they don't delay client requests on machines with few cores.
 
 use std::panic::resume_unwind;
 use std::thread;
 
-/// How much they step back. Beyond that, moves and compactions would starve on a busy machine.
+/// The nice increment of background threads. With a higher one, moves and compactions would starve on a busy machine.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 
-/// The calling thread, and those that it starts, take what others leave.
+/// Lowers the priority of the calling thread, and of the threads that it spawns afterwards.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library does not have this call")]
 pub(crate) fn step_back() {
-    // SAFETY: it takes a number. Every thread has its own on Linux, and may always wish for less.
+    // SAFETY: `nice` takes no pointers. On Linux it affects only this thread, and a thread may always lower its
+    // priority.
     let _ = unsafe { libc::nice(NICE) };
 }
 
-/// Elsewhere priorities are those of the whole process.
+/// Does nothing: on other systems, the priority applies to the whole process.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const fn step_back() {}
 
-/// Does `work`; threads that it starts take what others leave, long after it.
+/// Runs `work` at low priority and waits for it. Threads that `work` spawns keep the low priority.
 pub(crate) fn behind<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let work = || {
         step_back();
@@ -39,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_started_behind_stays_behind_and_the_caller_where_it_was() {
+    fn spawned_threads_inherit_the_low_priority_and_the_caller_keeps_its_own() {
         let before = nice();
         let started = behind(|| thread::spawn(nice));
         assert_eq!(started.join().expect("it does not panic"), (before + NICE).min(19));

@@ -1,9 +1,11 @@
-//! Finds members that listen at other addresses than the log says.
+//! Address discovery: finds members that listen at other addresses than those in the log.
 //!
-//! After a restart, every node may have a new address, as pods and leases do, or the address that another member had.
-//! By the old addresses no leader could be elected who writes the new ones into the log. So a node that waits to be let
-//! in asks at every address that it knows who listens there. **An address belongs to the member that answers there**:
-//! the cluster key proves that it is one, and its answer names its node and its cluster.
+//! After a restart, every node may have a new address, or one that another member had, as with pods or DHCP leases.
+//! With the old addresses, no leader could be elected to write the new ones to the log. So a node that waits for
+//! admission probes every address that it knows.
+//!
+//! **An address belongs to the member that responds there.** The cluster key authenticates the member, and the response
+//! names its node and its cluster.
 
 use super::found::ASKED_MAX;
 use super::shared::Core;
@@ -16,15 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long an address may take to answer, and how long the others may take after the first one has.
+/// The timeout of a probe, and how long to wait for the other probes after the first response.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
 type Heard = Result<(Status, Process), WireError>;
 
-/// Asks who listens at every known address: the leader's first, then those of members, those that the operator gave,
-/// and those that others have found. Returns the addresses at which a node answers, and why the last other one did
-/// not.
+/// Probes the known addresses: the leader, the seeds, those that other nodes have reported, and the members. Returns
+/// the addresses that responded, in that order, and the last error.
 pub(super) async fn look_around(core: &Core, heard_of: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
     let state = core.state.borrow().clone();
     let leader = core.leader_address().map(|(_, leader)| leader);
@@ -69,11 +70,12 @@ async fn who_listens(core: &Core, place: usize, address: String) -> (usize, Stri
     (place, address, answer)
 }
 
-/// Whether a process may take the addresses that it names, although another member has one of them in the log. The
-/// leader asks before it writes them into the log.
+/// Checks whether a joining process may have its addresses, if the log assigns one of them to another member. The
+/// leader checks this before it writes the addresses to the log.
 ///
 /// # Errors
-/// The process that has it in the log still runs, or the new one does not answer at its own address.
+/// If the process that has the address in the log still runs, or the joining process does not respond at its own
+/// address.
 pub(super) async fn may_take(core: &Core, state: &State, join: &Join) -> Result<(), Taken> {
     let others = state.sharing(join.node, &join.addresses);
     if others.is_empty() {
@@ -93,7 +95,7 @@ pub(super) async fn may_take(core: &Core, state: &State, join: &Join) -> Result<
     }
 }
 
-/// Why `join` can't have this address, if the process that has it in the log still runs.
+/// The rejection of `join`, if the process that has `address` in the log still runs.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let opening = if other == core.options.node {
@@ -106,10 +108,10 @@ async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (Nod
     (opening == member.opening).then(|| Refusal::address_taken(join.node, address, other))
 }
 
-/// See [`may_take`].
+/// Why a joining process can't have the addresses that it advertises.
 pub(super) enum Taken {
-    /// Another member listens there.
+    /// Another running member has one of the addresses.
     By(Refusal),
-    /// The process does not answer there, so far.
+    /// The joining process has not responded at its peer address yet.
     Unproven(String),
 }

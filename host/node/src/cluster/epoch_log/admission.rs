@@ -1,4 +1,4 @@
-//! Bringing a node in: for the first time, or again after a restart, which asks for a new incarnation.
+//! Admits a node to the cluster, at its first start and after each restart. Each admission grants a new incarnation.
 
 use super::addresses::{Taken, look_around, may_take};
 use super::fence::old_release;
@@ -17,19 +17,19 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// How long one node may take to answer a request to join.
+/// The timeout of a join request.
 const ANSWER_WAIT: Duration = Duration::from_secs(8);
-/// Pause after a round in which nobody let us in: it doubles up to the longer one.
+/// The first and the longest pause of the exponential backoff between two rounds of join requests.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Between two lines in the log that say why we still wait.
+/// The time between two log lines that report why this node is still waiting.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// How long the log may take to bring us the entry that let us in, before we ask again.
+/// How long this node waits to replicate the entry that admitted it, before it sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
-/// How long a change of Raft's membership may take before the steward takes over.
+/// The timeout for adding a learner. After that, the reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
 
-/// Asks until this opening has its incarnation in the state, or is refused for good.
+/// Sends join requests until the cluster state has this process's boot id, or the node is permanently rejected.
 pub(super) async fn join(core: Arc<Core>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;
@@ -66,8 +66,8 @@ pub(super) async fn join(core: Arc<Core>) {
     keep_addresses(&core).await;
 }
 
-/// Another member can get an address of this node in the log while no other node reaches this one. Then this node says
-/// again where it listens.
+/// Registers this node's addresses again whenever the log has other ones. That happens if another member took one of
+/// the addresses while this node was unreachable.
 async fn keep_addresses(core: &Arc<Core>) {
     let mut state = core.state.clone();
     let (mut heard_of, mut reported) = (BTreeSet::new(), false);
@@ -94,16 +94,16 @@ fn is_granted(core: &Core, state: &State) -> bool {
     state.members.get(&core.options.node).is_some_and(|member| member.opening == core.opening)
 }
 
-/// Why a round brought nothing.
+/// Why a round of join requests did not admit this node.
 enum Answer {
     Refused(Refused),
-    /// Our own store failed.
+    /// This node's own store failed.
     Broken(String),
     Later(String),
 }
 
-/// One round: this node if it leads, then every node that answers, until one lets us in. `heard_of`: where other nodes
-/// have found members.
+/// Sends a join request to this node, if it is the leader, and then to each reachable node until one admits or rejects
+/// it. `reported_addresses` collects the addresses that other nodes have discovered.
 async fn ask_around(core: &Arc<Core>, heard_of: &mut BTreeSet<String>) -> Result<(), Answer> {
     let options = &core.options;
     let join = Join {
@@ -142,7 +142,7 @@ async fn ask_around(core: &Arc<Core>, heard_of: &mut BTreeSet<String>) -> Result
     Err(Answer::Later(reason))
 }
 
-/// What an answer means to the node that asked.
+/// Handles the response to a join request. At the first admission, it stores the cluster id.
 async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), Answer> {
     match joined {
         Joined::In { cluster, .. } if *core.cluster.borrow() == 0 => {
@@ -154,13 +154,13 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), Answer> {
     }
 }
 
-/// Answers a node that wants in: as the leader, or by asking the leader.
+/// Serves a join request: admits the node if this node is the leader, and forwards the request otherwise.
 pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
     if core.is_leader() {
         return take_in(core, &join, release).await;
     }
-    // A node that has just started may take a node for the leader that leads no more.
+    // Record the sender's address first: this node may have just restarted, and its last known leader may be outdated.
     core.found.note_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
@@ -175,7 +175,7 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     }
 }
 
-/// The leader's part: one node at a time gets an entry in the log and a place among Raft's learners.
+/// Admits a node as the leader: commits its entry and adds it as a Raft learner. Admissions run one at a time.
 async fn take_in(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());
@@ -187,8 +187,8 @@ async fn take_in(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // The level may rise while the entry below is on its way. A node that does not support it can't read the log up to
-    // its own entry then, and asks again: so it never takes part.
+    // The level may rise before the entry below is committed. A node that does not support the new level then can't
+    // apply the log up to its own entry. It retries and is rejected here, so it never takes part.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());
@@ -222,7 +222,7 @@ async fn take_in(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     }
 }
 
-/// Lets a member follow the log. Should it fail, the steward tries again.
+/// Adds a member as a Raft learner. If that fails, the reconciliation loop retries.
 pub(super) async fn add_learner(core: &Core, node: u64, address: &str) {
     if core.metrics().membership_config.membership().get_node(&node).is_some() {
         return;

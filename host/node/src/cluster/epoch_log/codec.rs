@@ -1,42 +1,38 @@
-//! The byte form of everything that the epoch log stores or sends: a format byte, then postcard.
+//! The encoding of everything that the epoch log stores or sends: a format byte, then postcard.
 //!
-//! Two things can grow between releases. A state gets new fields at its end, and its level in front of it once the
-//! cluster has one. A message can be followed by what older releases don't send and don't read.
+//! Later releases can extend two things. The state gets new fields at its end, and is prefixed with its level from
+//! level 1 on. A message can be followed by an extension, which older releases neither send nor read.
 
 use mks_logic::port::StoreError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// First byte of every stored value and every message. Another number is another format.
+/// The first byte of every stored value and every message. It identifies the format.
 const FORMAT: u8 = 7;
 /// First byte of a state of level 1 or higher. The level follows it, and then the state.
 ///
-/// A release that does not know this byte refuses the bytes. It would otherwise ignore what the level brought.
+/// A release that does not know this byte rejects the state. It would otherwise silently ignore the fields of the
+/// level.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Stands for the fields that a later release has added to the end of a state: they read as zero. Each new field takes
-/// one of these bytes.
+/// Padding for a state of an earlier release, so that fields added since then decode as zero. Each new field consumes
+/// one byte.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
-/// Bytes that are not what they should be.
+/// Why a value could not be encoded or decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CodecError {
-    /// Nothing at all.
     #[error("no bytes where a {0} was expected")]
     Empty(&'static str),
-    /// Another format byte.
+    /// The format byte is unknown.
     #[error("a {what} has format {found}, but this release reads format {FORMAT}")]
     Format {
-        /// Of what.
         what: &'static str,
-        /// The byte.
         found: u8,
     },
-    /// The rest does not read.
+    /// postcard failed on the bytes after the format byte.
     #[error("not a {what}: {error}")]
     Body {
-        /// Of what.
         what: &'static str,
-        /// Why not.
         error: String,
     },
 }
@@ -53,7 +49,7 @@ pub(super) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> R
     postcard::from_bytes(body(what, bytes)?).map_err(|error| CodecError::Body { what, error: error.to_string() })
 }
 
-/// What follows the format byte.
+/// Checks the format byte and returns the bytes after it.
 fn body<'a>(what: &'static str, bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
     match bytes {
         [] => Err(CodecError::Empty(what)),
@@ -62,12 +58,12 @@ fn body<'a>(what: &'static str, bytes: &'a [u8]) -> Result<&'a [u8], CodecError>
     }
 }
 
-/// Encodes a message, and after it what only newer releases read.
+/// Encodes a message, followed by an extension that only newer releases read.
 pub(super) fn encode_grown<T: Serialize, N: Serialize>(what: &'static str, value: &T, new: &N) -> Encoded {
     encode(what, &(value, new))
 }
 
-/// Decodes what [`encode_grown`] wrote, or a message of an older release, which ends earlier.
+/// Decodes what [`encode_extended`] wrote. A message of an older release gets the default extension.
 pub(super) fn decode_grown<T: DeserializeOwned, N: DeserializeOwned + Default>(
     what: &'static str,
     bytes: &[u8],
@@ -94,7 +90,7 @@ pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Codec
         .map_err(|error| CodecError::Body { what: "state", error: error.to_string() })
 }
 
-/// The level of an encoded state. It can be read even if the rest can't, because a newer release wrote it.
+/// The level of an encoded state. It can be read even if a newer release wrote the state.
 pub(super) fn level_of(state: &[u8]) -> Result<u32, CodecError> {
     split_level(state).map(|(level, _)| level)
 }
@@ -118,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_reads_back_and_nothing_else_does() {
+    fn encoded_values_round_trip_and_malformed_bytes_are_rejected() {
         let bytes = encode("pair", &(7u64, "x".to_owned())).unwrap();
         assert_eq!(decode::<(u64, String)>("pair", &bytes), Ok((7, "x".to_owned())));
         assert_eq!(decode::<(u64, String)>("pair", &[]), Err(CodecError::Empty("pair")));
@@ -127,16 +123,16 @@ mod tests {
     }
 
     #[test]
-    fn a_message_can_grow_and_old_and_new_releases_read_it() {
+    fn old_and_new_releases_decode_an_extended_message() {
         let (old, new) = (encode("pair", &(7u64, 8u64)).unwrap(), encode_grown("pair", &(7u64, 8u64), &9u32).unwrap());
         assert_eq!(decode::<(u64, u64)>("pair", &new), Ok((7, 8)), "an old release ignores the rest");
         assert_eq!(decode_grown::<(u64, u64), u32>("pair", &old), Ok(((7, 8), 0)));
         assert_eq!(decode_grown::<(u64, u64), u32>("pair", &new), Ok(((7, 8), 9)));
-        assert!(decode_grown::<(u64, u64), u32>("pair", &old[..2]).is_err(), "a message that was cut off is none");
+        assert!(decode_grown::<(u64, u64), u32>("pair", &old[..2]).is_err(), "a truncated message must be rejected");
     }
 
     #[test]
-    fn a_state_can_grow_and_tells_its_level() {
+    fn a_state_can_gain_fields_and_its_level_is_readable() {
         type Old = (u64, Vec<u64>);
         type New = (u64, Vec<u64>, u32, Option<u64>);
         let old = encode_state::<Old>(0, &(7, vec![8])).unwrap();

@@ -1,5 +1,5 @@
-//! Tells in the log who answers: each fact once, when it begins and when it ends. openraft repeats them several times a
-//! second, so its own lines about them are off.
+//! Logs when the leader or a member becomes unreachable, and when it is back. openraft would repeat these messages
+//! several times a second, so its own are turned off.
 
 use super::shared::Core;
 use mks_logic::cluster::State;
@@ -8,15 +8,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-/// What of openraft's own lines goes into the log.
+/// The log filter for openraft's own messages.
 pub const OPENRAFT_DIRECTIVES: &str = "openraft=error,openraft::replication=off,openraft::core::raft_core=off";
 
-/// An election, or a restart of the leader, takes less.
+/// A missing leader is logged after this long. An election, or a restart of the leader, takes less.
 const LEADERLESS_WAIT: Duration = Duration::from_secs(5);
-/// A leader has heard all members that are up after this long.
+/// After this long, a new leader has had a response from every member that is up.
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
 
-/// What was told last.
+/// The last logged reachability of the leader and the members.
 #[derive(Default)]
 pub(super) struct Contact {
     leaderless_since: Option<Instant>,
@@ -25,11 +25,11 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    /// Compares what is with what was told. `leads`: since when this node does.
+    /// Logs what has changed since the last check. `leads` is the time when this node became the leader, if it is one.
     pub(super) fn look(&mut self, core: &Core, state: &State, leads: Option<Instant>) {
         let metrics = core.metrics();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
-        // A node that has joined no cluster yet knows no voters.
+        // A node that has not joined a cluster yet has no voters.
         if metrics.current_leader.is_some() || voters.is_empty() {
             self.leaderless_since = None;
             if std::mem::take(&mut self.is_leaderless) {

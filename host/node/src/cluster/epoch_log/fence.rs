@@ -6,7 +6,7 @@ use mks_logic::cluster::{Refusal, Standing, State};
 use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 
-/// Stops the node when it has left, when its directory was opened by another process since, or when Raft can't go on.
+/// Stops the node when it has left, when another process has started with its identity, or when Raft has failed.
 pub(super) async fn watch_fences(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
@@ -26,7 +26,8 @@ pub(super) async fn watch_fences(core: Arc<Core>) {
     }
 }
 
-/// Why the state says that this process must stop. `granted`: it was a member before; `leaving`: it was asked to leave.
+/// Why this process must stop according to `state`, if it must. Between calls, `granted` tracks whether the process was
+/// admitted, and `leaving` whether the node was asked to leave.
 fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
     let (node, supported) = (core.options.node, core.options.level);
     if state.level > supported {
@@ -51,7 +52,7 @@ fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) 
     fence.map(|refusal| Fence::MustStop(refusal.to_string()))
 }
 
-/// Why a node of an older release can't take part.
+/// The error message for a node whose release does not support the cluster's level.
 pub(super) fn old_release(node: NodeId, level: u32, supported: u32) -> String {
     format!(
         "{node} runs a release that supports feature levels up to {supported}, but the cluster is at level {level}. \

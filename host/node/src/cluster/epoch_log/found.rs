@@ -6,22 +6,22 @@ use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// Addresses that are asked in one round: in a large cluster, a few members are enough to find the others.
+/// The most addresses that one discovery round probes. In a large cluster, a few members are enough to find the others.
 pub(super) const ASKED_MAX: usize = 64;
 
-/// Where members were found, until the log says so.
+/// The peer addresses at which members were discovered. Each is valid until the log records that member's next start.
 #[derive(Debug, Default)]
 pub(super) struct Found(Mutex<BTreeMap<NodeId, Place>>);
 
 #[derive(Debug)]
 struct Place {
-    /// The opening of the member in the log at that time. With the next one, the log knows its address.
+    /// The member's boot id in the log at the time of discovery. The entry with its next boot id also has its address.
     opening: u128,
     address: String,
 }
 
 impl Found {
-    /// A member listens at this address for other nodes, and no other one does.
+    /// Records that `node` listens at the peer address `address`, and removes any other member's claim to that address.
     pub(super) fn note(&self, state: &State, node: NodeId, address: &str) {
         let Some(member) = state.members.get(&node) else { return };
         let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -29,7 +29,7 @@ impl Found {
         found.insert(node, Place { opening: member.opening, address: address.to_owned() });
     }
 
-    /// A process asks to be let in, and says where it listens.
+    /// Records the peer address in a join request, if the request is from a known member.
     pub(super) fn note_join(&self, state: &State, join: &Join) {
         let is_member = |join: &Join| state.members.get(&join.node).is_some_and(|m| m.directory == join.directory);
         if join.cluster == state.cluster && is_member(join) {
@@ -37,7 +37,7 @@ impl Found {
         }
     }
 
-    /// Where a member listens for other nodes: as it was found, or else as the log says.
+    /// The peer address of a member: the discovered one, or else the one in the log.
     pub(super) fn address(&self, state: &State, node: NodeId) -> Option<String> {
         let member = state.members.get(&node)?;
         let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,7 +46,7 @@ impl Found {
         (!address.is_empty()).then(|| address.clone())
     }
 
-    /// Where members were found that the log has elsewhere.
+    /// The discovered addresses that differ from those in the log.
     pub(super) fn all(&self, state: &State) -> Vec<String> {
         let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_news = |(node, place): &(&NodeId, &Place)| {

@@ -1,4 +1,5 @@
-//! Who a data directory is: made with it, kept in it, and checked at every start.
+//! The identity of a data directory and its boot ids. The identity is created with the directory, and checked at every
+//! start.
 
 use super::codec::{decode, encode};
 use super::options::StartError;
@@ -13,21 +14,20 @@ use serde::{Deserialize, Serialize};
 const KEY: &[u8] = b"identity";
 const OPENINGS_KEY: &[u8] = b"openings";
 
-/// The facts about a data directory that never change, and its cluster, once it has one.
+/// The node and the cluster that a data directory belongs to. The fields don't change after the node has joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The node it belongs to.
     pub node: NodeId,
-    /// Random name of the directory.
+    /// The random id of the data directory.
     pub directory: u128,
-    /// The cluster it belongs to; zero until it has joined one.
+    /// The cluster id, or zero until the node has joined a cluster.
     pub cluster: u128,
-    /// The node that founded the cluster: it alone may start the first Raft group.
+    /// Whether this node bootstrapped the cluster. Only that node may initialize the Raft group.
     pub founder: bool,
 }
 
 impl Identity {
-    /// Reads the identity of a data directory; an empty one gets a new one.
+    /// Reads the identity of a data directory, or creates one if the directory is empty.
     ///
     /// # Errors
     /// When the directory belongs to another node, when the store fails, or when there is no entropy.
@@ -44,14 +44,14 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Writes the identity; it is on the disk when this returns.
+    /// Writes the identity and syncs it to disk.
     pub(super) fn save(&self, store: &dyn Store) -> Result<(), StoreError> {
         save(store, "identity", KEY, self)
     }
 }
 
-/// Remembers that a process opens the data directory, which holds the epoch log up to `epoch`. That is on the disk when
-/// this returns, before the cluster hears of it, and before anything newer than the directory comes to it.
+/// Durably records a start of the node on a data directory that holds the epoch log up to `epoch`. This must happen
+/// before the cluster receives the boot id, and before the node stores any newer data.
 pub(super) fn add_opening(store: &dyn Store, opening: u128, epoch: Epoch) -> Result<Openings, StoreError> {
     let mut openings: Openings = match store.get(Table::Meta, OPENINGS_KEY)? {
         Some(bytes) => decode("openings", &bytes)?,
@@ -68,7 +68,7 @@ pub(super) fn add_opening(store: &dyn Store, opening: u128, epoch: Epoch) -> Res
     Ok(openings)
 }
 
-/// The cluster has let this opening in, so those before it are over.
+/// Records that the cluster has admitted `boot_id`, and discards the earlier boot ids.
 pub(super) fn keep_opening(store: &dyn Store, opening: u128) -> Result<(), StoreError> {
     save(store, "openings", OPENINGS_KEY, &Openings { let_in: Some(opening), ..Openings::default() })
 }
@@ -78,7 +78,7 @@ fn save(store: &dyn Store, what: &'static str, key: &'static [u8], value: &impl 
     store.apply(vec![Change::Put { table: Table::Meta, key: Bytes::from_static(key), value }], Durability::Sync)
 }
 
-/// A name that nobody else has, and never zero.
+/// A random 128-bit id that is never zero.
 pub(super) fn random_name() -> Result<u128, StartError> {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).map_err(|error| StartError::Entropy(error.to_string()))?;

@@ -1,4 +1,4 @@
-//! The interface of the epoch log for the rest of the node. It has no types of openraft.
+//! The interface of the epoch log for the rest of the node. It exposes no openraft types.
 
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, Refusal, State};
@@ -6,49 +6,48 @@ use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The log, as the rest of the node sees it: the same entries in the same order on every member.
+/// The replicated log of the cluster configuration. Every member applies the same entries in the same order.
 pub trait EpochLog: Send + Sync {
-    /// Adds an entry, from any node: it finds the leader itself. Returns when the entry is applied here.
+    /// Proposes an entry, and forwards it if another node is the leader. Returns when this node has applied the entry.
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// The latest state, now and whenever it changes.
+    /// Subscribes to the cluster state.
     fn watch(&self) -> watch::Receiver<Arc<State>>;
 
-    /// For status pages.
+    /// This node's view of Raft, for status pages.
     fn status(&self) -> LogStatus;
 }
 
-/// See [`EpochLog::status`].
+/// One node's view of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStatus {
-    /// Who leads; `None` while nobody does.
+    /// The current leader, if this node knows of one.
     pub leader: Option<NodeId>,
     /// Raft term.
     pub term: u64,
-    /// Index of the last entry applied here.
+    /// The index of the last entry that this node has applied.
     pub applied: u64,
     /// Members whose votes count.
     pub voters: Vec<NodeId>,
-    /// Members that only follow.
+    /// Members that replicate the log but don't vote.
     pub learners: Vec<NodeId>,
 }
 
-/// Why an entry did not make it.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The state machine said no.
+    /// The state machine rejected the entry.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// No majority of voters answers; reads and writes of data go on, configuration waits.
+    /// No majority of the voters is reachable. Reads and writes of data still work.
     #[error(
         "no leader: the configuration can't change until a majority of the voters ({voters:?}) is up. Requests for \
          data need no leader"
     )]
     NoLeader {
-        /// Whose majority is missing.
         voters: Vec<NodeId>,
     },
-    /// It took too long; the entry may still be applied later.
+    /// The entry was not confirmed in time, but may still be applied later.
     #[error(
         "the configuration change was not confirmed in time and may still happen; check `mks epoch` before you repeat \
          it"
@@ -56,13 +55,13 @@ pub enum ProposeError {
     Timeout,
 }
 
-/// Why this process must not go on.
+/// Why this process must stop.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fence {
-    /// Its operator asked for it: the node has handed over what it held, and is no member any more.
+    /// The node has handed over its data and left the cluster, as the operator requested.
     #[error("{0} has left this cluster, and other nodes hold all its data. You can delete its data directory")]
     Left(NodeId),
-    /// Something is wrong: another process has its id or directory, it was refused, or the log can't go on.
+    /// Another process has this node's id or data directory, the cluster rejected the node, or Raft has failed.
     #[error("{0}")]
     MustStop(String),
 }

@@ -1,5 +1,5 @@
-//! Raises the cluster's level. The leader asks every member which level its release supports, and proposes the highest
-//! one that all of them do: see [`mks_logic::cluster::LEVEL`].
+//! Raises the cluster's feature level ([`mks_logic::cluster::LEVEL`]). The leader queries the level of every member's
+//! release, and proposes the highest level that all of them support.
 
 use super::shared::{Core, changed};
 use super::wire::{Release, ask_status};
@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// Between two looks at whether there is anything to ask.
+/// The longest time between two checks of whether the members should be queried.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long a member may take to answer.
+/// The timeout of a status request.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// Members are asked again after this long, and then after twice the time before, up to the longer one.
+/// The first and the longest pause of the exponential backoff between two rounds of queries.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The opening of each member that has to support a level before the cluster reaches it.
+/// The boot id of each member that must support a level before the cluster can reach it.
 type Openings = BTreeMap<NodeId, u128>;
 
-/// Runs until the cluster has the highest level that this release supports; works only while this node leads.
+/// Runs until the cluster has the highest level that this release supports. It acts only while this node is the leader.
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut asked = Openings::new();
@@ -58,7 +58,7 @@ fn openings(state: &State) -> Openings {
     living.map(|(node, member)| (*node, member.opening)).collect()
 }
 
-/// The releases of all members that answer.
+/// Queries the releases of all members that are not dead. Members that don't respond are omitted.
 async fn ask(core: &Core, state: &State) -> BTreeMap<NodeId, Release> {
     let ask = async |node: NodeId| {
         if node == core.options.node {
@@ -71,7 +71,8 @@ async fn ask(core: &Core, state: &State) -> BTreeMap<NodeId, Release> {
     join_all(openings(state).into_keys().map(ask)).await.into_iter().flatten().collect()
 }
 
-/// The first release does not name its opening, and supports no level.
+/// The level that `node` supports, if the process with `boot_id` responded. The first release sends no boot id, and
+/// supports no level.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, opening: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.opening == opening).map(|release| release.level)
 }
@@ -86,9 +87,9 @@ async fn raise(core: &Core, entry: Entry) {
     }
 }
 
-/// Says which members hold the level back, once for each set of them.
+/// Logs which members keep the level from rising, whenever that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // A cluster with users waits for its level before it forms.
+    // Before the ring is formed, the level matters only with access control, which needs it to form the ring.
     if state.ring.is_none() && !core.options.users {
         return;
     }

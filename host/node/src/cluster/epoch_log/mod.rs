@@ -1,6 +1,6 @@
 //! The epoch log: the cluster configuration, replicated with Raft. Other modules use it through the trait [`EpochLog`].
 //!
-//! Only this folder names openraft. Keys, values and hints never enter the log.
+//! Only this folder depends on openraft. Keys, values and hints never enter the log.
 //!
 //! Each module imports only modules above it in this list. To read from the top down, start at [`RaftLog::start`].
 

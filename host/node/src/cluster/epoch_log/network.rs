@@ -24,25 +24,25 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
-/// A node that can't be reached is tried again after this long, milliseconds.
+/// The pause before Raft retries an unreachable node.
 const UNREACHABLE_BACKOFF_MS: u64 = 200;
 
-/// A learner hears only so often that there is nothing new. Raft's heartbeats keep voters from standing for election; a
-/// learner never does, and there may be hundreds of them.
+/// The heartbeat interval for learners. Heartbeats keep voters from starting an election, but learners never start one,
+/// and there may be hundreds of them.
 const LEARNER_SILENCE: Duration = Duration::from_secs(5);
 
-/// What entries may take on their way to another node.
+/// The timeout of an AppendEntries call that carries entries.
 const ENTRIES_WAIT: Duration = Duration::from_secs(6);
 
-/// Learners that get entries of more than [`LARGE_BYTES`] at a time: what hundreds of them are sent at once keeps the
-/// voters from hearing of their leader.
+/// The most learners that concurrently receive a message above [`LARGE_BYTES`]. Sending to hundreds at once would delay
+/// the heartbeats to the voters.
 const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
-/// Whoever takes longer for them does so beside the others.
+/// A large send releases its permit after this long, and continues without it.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// When other nodes last answered this one as the leader of Raft.
+/// When each node last answered an AppendEntries call of this node.
 #[derive(Debug, Default)]
 pub(super) struct Heard(Mutex<BTreeMap<NodeId, Instant>>);
 
@@ -51,23 +51,23 @@ impl Heard {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Instant::now());
     }
 
-    /// Whether a node has answered when it was last asked, or may not have been asked since.
+    /// Whether `node` has answered within the last two learner heartbeat intervals.
     pub(super) fn lately(&self, node: NodeId) -> bool {
         let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         heard.get(&node).is_some_and(|at| at.elapsed() < 2 * LEARNER_SILENCE)
     }
 }
 
-/// What Raft says of itself, once it has started.
+/// Raft's metrics. They are set after Raft has started.
 pub(super) type Metrics = Arc<OnceLock<watch::Receiver<RaftMetrics<u64, BasicNode>>>>;
 
-/// The network as openraft sees it.
+/// Creates a [`Connection`] for each node that openraft calls.
 pub(super) struct Network {
     wire: Arc<dyn Wire>,
-    /// Ours; zero while we have none, when nothing is sent.
+    /// This node's cluster id. It is zero until the node has joined, and Raft sends nothing before that.
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
-    /// Says who votes.
+    /// Provides the current voters.
     metrics: Metrics,
     found: Arc<Found>,
     heard: Arc<Heard>,
@@ -106,35 +106,34 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Calls from Raft to one other node.
+/// Sends Raft's calls to one other node.
 pub(super) struct Connection {
     wire: Arc<dyn Wire>,
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
     target: NodeId,
-    /// As Raft's membership has it: used until the state knows better.
+    /// The address in Raft's membership. It is used until the cluster state has an address for the target.
     first_address: String,
     metrics: Metrics,
     found: Arc<Found>,
     heard: Arc<Heard>,
     large: Arc<Semaphore>,
-    /// The last heartbeat that was answered, and when, if nothing was sent since.
+    /// The last acknowledged heartbeat and its time, if nothing was sent since.
     told: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
 
-/// Entries on their way to the other node.
+/// An AppendEntries call in flight.
 struct Sending {
     vote: Vote,
-    /// The entry before them.
+    /// The log id before the first entry of the call.
     after: Option<LogId>,
     last: LogId,
-    /// One task, which ends with this.
+    /// The task that runs the call. Dropping the set aborts it.
     answer: JoinSet<Result<Bytes, WireError>>,
 }
 
-/// All that a call without entries says: who leads, the last entry that the other node has, and the last one that
-/// counts.
+/// The content of a heartbeat: the leader's vote, the last entry that the target has, and the last committed entry.
 type Heartbeat = (Vote, Option<LogId>, Option<LogId>);
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -159,10 +158,10 @@ impl Connection {
         encode("control message", &Sealed { cluster, to: self.target, message }).map_err(|e| Unreachable::new(&e))
     }
 
-    /// Sends entries, and waits for as long as Raft does.
+    /// Sends entries and waits for the response, until openraft cancels the call.
     ///
-    /// That is one heartbeat, after which it begins again with the same entries; a large one on its way to hundreds of
-    /// nodes takes longer. So what is under way goes on, and the next try waits for the rest of it.
+    /// openraft cancels after one heartbeat interval, and retries with the same entries. Sending a large entry to
+    /// hundreds of nodes takes longer. So the call continues in a task, and the retry waits for that task.
     async fn send(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -198,21 +197,22 @@ impl Connection {
             if let Ok(answer) = timeout(TURN_MAX, &mut call).await {
                 return answer;
             }
-            // Whoever is off holds nobody else up.
+            // A node that is down must not block the sends to the others.
             drop(turn);
             call.await
         });
         Ok(answer)
     }
 
-    /// Whether the other node votes, or may.
+    /// Whether the target is a voter. True while the membership is unknown.
     fn votes(&self) -> bool {
         let Some(metrics) = self.metrics.get() else { return true };
         metrics.borrow().membership_config.membership().voter_ids().any(|voter| voter == self.target.0)
     }
 }
 
-/// Whatever went wrong, Raft shall wait a moment and try again: all of its messages may be repeated.
+/// Decodes a response. Every error becomes `Unreachable`, so that Raft backs off and retries: all its messages are
+/// idempotent.
 fn read<A: DeserializeOwned>(answer: Result<Bytes, WireError>) -> Result<A, Unreachable> {
     let answer = answer.map_err(|e| Unreachable::new(&e))?;
     decode("control answer", &answer).map_err(|e| Unreachable::new(&e))
@@ -251,8 +251,8 @@ impl RaftNetwork<TypeConfig> for Connection {
         let (expect, got) = (piece(0), piece(rpc.offset));
         let (address, body) = (self.address(), self.seal(rpc)?);
         match self.wire.call(&address, Kind::Snapshot, body, option.hard_ttl()).await {
-            // A node that was started again has lost the pieces before this one. openraft sends the snapshot from the
-            // beginning only if it gets exactly this error.
+            // A node that has restarted has lost the earlier chunks. openraft resends the snapshot from the beginning
+            // only if it gets exactly this error.
             Err(WireError::Refused(reason)) if got.offset > 0 => {
                 debug!(node = %self.target, reason, "a piece of a snapshot was refused: it is sent from the beginning");
                 let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
     use futures_util::future::BoxFuture;
 
-    /// Has lost what came before, as after a restart.
+    /// Rejects every snapshot chunk, like a node that has restarted and lost the earlier chunks.
     struct Forgetful;
 
     impl Wire for Forgetful {
@@ -303,7 +303,7 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // There is nothing to begin again with.
+        // If the first chunk is rejected, there is nothing to restart.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

@@ -7,37 +7,37 @@ use mks_logic::port::{ResolverHash, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a log needs to start.
+/// The options for starting the epoch log.
 pub struct Options {
-    /// This node.
+    /// The id of this node.
     pub node: NodeId,
-    /// Its store: the log lies in [`mks_logic::port::Table::Log`] and the identity in `Meta`.
+    /// The node's store. The log is stored in [`mks_logic::port::Table::Log`], and the identity in `Meta`.
     pub store: Arc<dyn Store>,
-    /// Calls to other nodes.
+    /// The transport for calls to other nodes.
     pub wire: Arc<dyn Wire>,
-    /// Where this node listens, as other nodes shall call it.
+    /// The addresses that this node advertises to other nodes.
     pub addresses: Addresses,
-    /// See [`mks_logic::cluster::Member::zone`].
+    /// The failure domain of this node, such as a rack.
     pub zone: String,
-    /// See [`mks_logic::cluster::Member::weight`].
+    /// The relative share of the partitions that this node should own.
     pub weight: u32,
-    /// With an empty data directory: found a cluster. With any other it has no effect.
+    /// Create a cluster if the data directory belongs to none. Has no effect otherwise.
     pub bootstrap: bool,
-    /// Peer addresses of any nodes of the cluster; our own may be among them. Whoever founds one asks them first.
+    /// Seed addresses: peer addresses of any nodes of the cluster, possibly including this node. A bootstrap node first
+    /// checks that none of them has a cluster.
     pub join: Vec<String>,
-    /// Partitions of a cluster that is founded here: 2^bits.
+    /// A cluster that this node creates has 2^`partition_bits` partitions.
     pub partition_bits: u8,
-    /// Members that a cluster founded here waits for before it makes its ring.
+    /// The number of members that a cluster created by this node waits for before it forms its ring.
     pub expect: u32,
-    /// Name and code of the resolver of the first keyspace of a cluster founded here.
+    /// The name and hash of the resolver for the first keyspace of a cluster that this node creates.
     pub resolver: (String, ResolverHash),
-    /// How long one slice of writes lasts; the leader ends it.
+    /// The time after which the leader advances the epoch, if no change has done so.
     pub epoch_period: Duration,
-    /// While this node leads, whoever joins a formed cluster is accepted at once.
+    /// While this node is the leader, it accepts nodes that join a formed cluster without an operator's approval.
     pub auto_accept: bool,
-    /// A cluster that this node forms enforces rights before it serves.
+    /// If this node forms the cluster, it turns on access control before the cluster serves requests.
     pub users: bool,
-    /// Raft's clockwork.
     pub timing: Timing,
     /// The highest level that this release supports: [`mks_logic::cluster::LEVEL`], or less in tests of older releases.
     pub level: u32,
@@ -49,16 +49,17 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Raft's clockwork, milliseconds. The defaults bear two busy cores and a slow disk.
+/// Raft's heartbeat and election timers. The defaults tolerate two busy cores and a slow disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Between two heartbeats. Also what one call to append entries may take.
+    /// The heartbeat interval. It is also the timeout of one AppendEntries call.
     pub heartbeat_ms: u64,
-    /// Shortest silence after which a follower stands for election.
+    /// The minimum election timeout.
     pub election_ms: u64,
-    /// The silence is drawn from a window this wide.
+    /// The width of the range from which the election timeout is drawn.
     pub election_window_ms: u64,
-    /// Each rank waits this much longer, so that two nodes seldom stand at the same moment.
+    /// Added to the election timeout once for each rank of the node, so that two nodes seldom start an election
+    /// together.
     pub stagger_ms: u64,
 }
 
@@ -68,60 +69,61 @@ impl Default for Timing {
     }
 }
 
-/// Why a log did not start.
+/// Why the epoch log did not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// The directory is somebody else's.
+    /// The data directory belongs to another node.
     #[error(
         "this data directory belongs to node {}, not to node {}; correct --id or --data-dir",
         .directory_of.0, .node.0
     )]
     OtherNode {
-        /// Whose it is.
+        /// The node that the directory belongs to.
         directory_of: NodeId,
-        /// Who we are.
+        /// The configured id of this node.
         node: NodeId,
     },
-    /// An empty directory, and nothing was said about what to do with it.
+    /// The data directory belongs to no cluster, and neither `--bootstrap` nor `--join` was given.
     #[error(
         "the data directory is empty and belongs to no cluster. Start the first node with --bootstrap, and all others \
          with --join and the peer address of any node"
     )]
     NoCluster,
-    /// The nodes that it was told to join are of another cluster.
+    /// A seed node belongs to another cluster than the data directory.
     #[error(
         "this data directory belongs to cluster {ours:032x}, but {address} in --join belongs to {theirs:032x}. \
          Correct the addresses; to move the node to that cluster, give it an empty data directory"
     )]
     OtherCluster {
-        /// Who said so.
+        /// The address of the seed node.
         address: String,
-        /// Ours.
+        /// The cluster id of the data directory.
         ours: u128,
-        /// Theirs.
+        /// The cluster id of the seed node.
         theirs: u128,
     },
-    /// A second cluster would be founded beside the one that is there.
+    /// This node should bootstrap a cluster, but a seed node already belongs to one.
     #[error(
         "{address} already belongs to the cluster {cluster:032x}, and this data directory is empty: a second cluster \
          would split your data. Start without --bootstrap to join it. If this node has lost its disk, also give it a \
          new --id and --data-dir, then replace the old node (mks node replace)"
     )]
     AlreadyFounded {
-        /// Who said so.
+        /// The address of the seed node.
         address: String,
-        /// Which one.
+        /// The cluster id of the seed node.
         cluster: u128,
     },
-    /// Nobody can tell whether a second cluster would be founded: the key of the first may have gone with a lost disk.
+    /// A seed node refused the status request, so a cluster may exist. This node may have lost that cluster's key with
+    /// its disk.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"
     )]
     NotTold {
-        /// Who was asked.
+        /// The address of the seed node.
         address: String,
-        /// In its words.
+        /// The error that the seed node returned.
         reason: String,
     },
     /// A newer release wrote the directory.
@@ -135,13 +137,11 @@ pub enum StartError {
         /// The highest level that this release supports.
         supported: u32,
     },
-    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The system gave no random bytes.
     #[error("the operating system returned no random bytes: {0}")]
     Entropy(String),
-    /// Raft refused.
+    /// openraft failed to start.
     #[error("the epoch log can't start: {0}")]
     Raft(String),
 }

@@ -10,24 +10,24 @@ use openraft::{BasicNode, RaftMetrics, ServerState};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a proposal looks for a leader, and waits for its answer.
+/// How long a proposal waits for a leader, and then for the commit.
 const LEADER_WAIT: Duration = Duration::from_secs(6);
 pub(super) const CONFIRM_WAIT: Duration = Duration::from_secs(6);
-/// A leader that heard no majority for this long takes no proposals.
+/// A leader rejects proposals if no majority has acknowledged it for this long.
 const QUORUM_SILENCE_MAX_MS: u64 = 3_000;
-/// Pause between two looks for a leader.
+/// The pause between two attempts to reach a leader.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Why a leader's write was not confirmed.
+/// Why the leader did not commit an entry.
 pub(super) enum WriteError {
-    /// Not the leader, or without a majority: the entry is not in the log.
+    /// This node is not the leader, has no majority, or must delay the entry. The entry is not in the log.
     NotNow,
-    /// Nobody knows.
+    /// The outcome is unknown: the entry may still be committed.
     Unconfirmed,
 }
 
 impl Core {
-    /// Writes an entry as the leader.
+    /// Commits an entry as the leader. Returns the result of applying it, and its log index.
     pub(super) async fn write(&self, entry: Entry) -> Result<(Result<Applied, Refusal>, u64), WriteError> {
         let metrics = self.metrics();
         if metrics.state != ServerState::Leader || !has_majority(&metrics) || leaves_too_early(&entry, &metrics) {
@@ -76,13 +76,14 @@ impl Core {
     }
 }
 
-/// Whether a majority of the voters has answered this leader lately.
+/// Whether a majority of the voters has recently acknowledged this leader.
 pub(super) fn has_majority(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
     let alone = metrics.membership_config.membership().voter_ids().count() == 1;
     alone || metrics.millis_since_quorum_ack.is_some_and(|silence| silence <= QUORUM_SILENCE_MAX_MS)
 }
 
-/// A member that leaves stops when it hears that it has left. While it votes, that could cost the log its majority.
+/// Whether `entry` removes a member that is still a voter. A removed member stops, which could cost the log its
+/// majority.
 fn leaves_too_early(entry: &Entry, metrics: &RaftMetrics<u64, BasicNode>) -> bool {
     match entry {
         Entry::Signed { entry, .. } => leaves_too_early(entry, metrics),

@@ -22,13 +22,13 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-/// One piece of a snapshot on the wire, bytes.
+/// The size of one snapshot chunk on the wire.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
-/// Entries between two snapshots, and entries kept behind a snapshot for followers that lag.
+/// The entries between two snapshots, and the entries kept before a snapshot for lagging followers.
 const SNAPSHOT_EVERY: u64 = 500;
 const ENTRIES_KEPT: u64 = 200;
 
-/// The epoch log over Raft: see [`EpochLog`]. It runs until [`RaftLog::shutdown`] or until it is dropped.
+/// Implements [`EpochLog`] with Raft. It runs until [`RaftLog::shutdown`] is called or it is dropped.
 pub struct RaftLog {
     core: Arc<Core>,
     tasks: Mutex<JoinSet<()>>,
@@ -41,14 +41,14 @@ impl std::fmt::Debug for RaftLog {
 }
 
 impl RaftLog {
-    /// Opens the log of a data directory and starts to take part: founds a cluster, joins one, or comes back to its
-    /// own.
+    /// Opens the log in a data directory and starts Raft. The node creates a cluster, joins one, or rejoins its own.
     ///
-    /// Returns at once with the state that the disk holds; joining goes on in the background until it works or is
-    /// refused for good, which [`RaftLog::fenced`] tells. Calls from other nodes go to [`RaftLog::serve`].
+    /// Returns with the stored state, without waiting for admission. Joining continues in the background until it
+    /// succeeds, or [`RaftLog::fenced`] reports a permanent rejection. The caller must route calls from other nodes to
+    /// [`RaftLog::serve`].
     ///
     /// # Errors
-    /// [`StartError`]; nothing runs then.
+    /// [`StartError`]. No task is running then.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
         let (level, supported) = (stored_level(options.store.as_ref())?, options.level);
         if level > supported {
@@ -109,10 +109,11 @@ impl RaftLog {
         Ok(Arc::new(Self { core, tasks: Mutex::new(tasks) }))
     }
 
-    /// Answers a call of another node; `from` is its address, for the log.
+    /// Serves a call from another node. `from` is the caller's address, for logging.
     ///
     /// # Errors
-    /// [`ServeError`] when the call makes no sense here; nothing changed then. Count it, and tell the caller.
+    /// [`ServeError`] if the call is rejected; it then had no effect. The transport should count the error and return
+    /// it.
     pub async fn serve(&self, from: &str, kind: u32, body: Bytes) -> Result<Bytes, ServeError> {
         let answer = self.core.serve(Kind::try_from(kind)?, body).await;
         if let Err(error) = &answer {
@@ -121,14 +122,14 @@ impl RaftLog {
         answer.map(Bytes::from)
     }
 
-    /// Random name of this process's opening of the data directory: compare with
-    /// [`mks_logic::cluster::Member::opening`] to know whether our incarnation is granted.
+    /// The random id of this start of the node. The node has been granted its incarnation when
+    /// [`mks_logic::cluster::Member::boot_id`] equals this id.
     #[must_use]
     pub fn opening(&self) -> u128 {
         self.core.opening
     }
 
-    /// Who the data directory is.
+    /// The identity of the data directory.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.core.identity()
@@ -140,7 +141,7 @@ impl RaftLog {
         self.core.fenced.subscribe()
     }
 
-    /// Stops taking part. What was confirmed is on the disk; nothing else is lost.
+    /// Stops Raft and the background tasks. Every acknowledged entry is already on disk.
     pub async fn shutdown(&self) {
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;

@@ -1,4 +1,4 @@
-//! What a node asks the addresses that it was given before it takes part: which cluster is yours?
+//! Checks which cluster the seed nodes (`--join`) belong to, before this node starts Raft.
 
 use super::options::{Options, StartError};
 use super::wire::{WireError, ask_status};
@@ -6,29 +6,31 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-/// How long a node that shall found a cluster waits for one answer of another one.
+/// How long a bootstrap node waits for one response of a seed node.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// Then it asks again those who did not answer.
+/// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
-/// Between two lines in the log that say for whom it waits.
+/// The time between two log lines that list the seeds that have not responded.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// What an address says.
+/// The result of a status request to a seed address.
 enum Heard {
-    /// Its cluster; zero where it has none yet.
+    /// The seed's cluster id, or zero if it has none yet.
     Cluster(u128),
-    /// It does not tell, and why.
+    /// The seed rejected the request, with this reason.
     Refused(String),
-    /// Nothing, and why.
+    /// The seed did not respond, with the error.
     Silence(String),
 }
 
-/// A founder that lost its disk would found a second cluster beside the first. The others may have lost power with it
-/// and start again at this moment, so it waits until all of them have answered: there is no hurry, as a cluster serves
-/// nobody before they have joined.
+/// Waits until every seed has reported that it has no cluster.
+///
+/// A bootstrap node that lost its disk would otherwise create a second cluster. The seeds may be restarting after the
+/// same power cut, so all of them must respond. Waiting costs nothing, as a new cluster serves no requests before they
+/// have joined.
 ///
 /// # Errors
-/// [`StartError::AlreadyFounded`] and [`StartError::NotTold`].
+/// [`StartError::ClusterExists`] and [`StartError::SeedRefused`].
 pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError> {
     let mut silent = others(options);
     let mut reported: Option<Instant> = None;
@@ -39,7 +41,7 @@ pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError>
                 Heard::Cluster(0) => silent.retain(|other| *other != address),
                 Heard::Cluster(cluster) => return Err(StartError::AlreadyFounded { address, cluster }),
                 Heard::Refused(reason) => return Err(StartError::NotTold { address, reason }),
-                // This node does not answer yet, and `join` may have it under another name.
+                // This node does not serve calls yet, and `join` may list it under another name.
                 Heard::Silence(_) if options.wire.is_own(&address).await => silent.retain(|other| *other != address),
                 Heard::Silence(reason) => why = reason,
             }
@@ -59,8 +61,8 @@ pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError>
     }
 }
 
-/// A directory from elsewhere would go on with its old cluster as if nothing had been said. Whoever does not answer is
-/// not waited for: all nodes of a cluster may start at the same moment.
+/// Checks that no seed belongs to another cluster than `ours`. A data directory from another cluster would otherwise
+/// ignore `--join` silently. Seeds that don't respond are skipped, as all nodes may start at the same time.
 ///
 /// # Errors
 /// [`StartError::OtherCluster`].
@@ -77,7 +79,7 @@ pub(super) async fn are_of(options: &Options, ours: u128) -> Result<(), StartErr
     Ok(())
 }
 
-/// The addresses that it was given, without its own.
+/// The seed addresses, without this node's own address.
 fn others(options: &Options) -> Vec<String> {
     options.join.iter().filter(|address| **address != options.addresses.peer).cloned().collect()
 }

@@ -1,4 +1,4 @@
-//! Answers to the calls of other nodes.
+//! Serves the epoch log's calls from other nodes.
 
 use super::admission;
 use super::codec::{decode, decode_grown, encode, encode_grown};
@@ -12,12 +12,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// Proposals and joins that one node serves at the same time; the rest hear "busy".
+/// The most proposals and joins that a node serves concurrently. It rejects further ones as busy.
 pub(super) const SERVED_MAX: usize = 64;
-/// Largest honest control message, bytes: a piece of a snapshot, or an entry with a ring of 16,384 x 5 owners.
+/// The size limit of a control message. The largest valid ones are a snapshot chunk, and an entry with a ring of 16,384
+/// x 5 owners.
 const BODY_BYTES_MAX: usize = 4 << 20;
-/// Largest snapshot that a node takes, bytes. The largest state (rings, members and keyspaces at their limits) is 2
-/// MiB.
+/// The size limit of a received snapshot. The largest state (rings, members and keyspaces at their limits) is 2 MiB.
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
 
 impl Core {
@@ -58,10 +58,10 @@ impl Core {
         }
     }
 
-    /// Reads a message between members, and refuses one of another cluster, or for another node.
+    /// Decodes a message between members. Rejects it if it is from another cluster or for another node.
     ///
-    /// A node that no cluster has taken in refuses all of them: with a lost disk and an old id it would vote without
-    /// remembering that it voted before.
+    /// A node that has not been admitted rejects all such messages. With an empty disk and an old id, it could
+    /// otherwise vote twice in one term.
     fn unseal<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
         let Sealed { cluster, to, message } = decode("control message", body)?;
         let ours = *self.cluster.borrow();

@@ -20,23 +20,21 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
-/// What the log and its tasks share.
+/// The state that `RaftLog` shares with its background tasks.
 pub(super) struct Core {
     pub(super) options: Options,
     pub(super) raft: Raft<TypeConfig>,
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) identity: Mutex<Identity>,
-    /// The cluster of [`Self::identity`], for those who wait for it. Zero: none yet.
+    /// The cluster id of [`Self::identity`], as a channel that tasks can wait on. Zero until the node has joined.
     pub(super) cluster: watch::Sender<u128>,
-    /// Random name of this process's opening of the data directory.
+    /// The random id of this start of the node on its data directory.
     pub(super) opening: u128,
-    /// What the data directory knows of them, this one included.
+    /// The boot ids that the data directory has recorded, including the current one.
     pub(super) openings: Openings,
-    /// Joins go through the leader one at a time.
+    /// Serializes join requests on the leader.
     pub(super) admissions: tokio::sync::Mutex<()>,
-    /// See [`Found`].
     pub(super) found: Arc<Found>,
-    /// See [`Heard`].
     pub(super) heard: Arc<Heard>,
     pub(super) fenced: watch::Sender<Option<Fence>>,
     pub(super) served: Semaphore,
@@ -55,7 +53,8 @@ impl Core {
         Release { opening: self.opening, level: self.options.level }
     }
 
-    /// Remembers the cluster that took us in; from now on Raft's messages of that cluster are taken.
+    /// Stores the id of the cluster that admitted this node. From then on, the node accepts Raft messages of that
+    /// cluster.
     pub(super) async fn adopt(self: &Arc<Self>, cluster: u128) -> Result<(), StoreError> {
         let identity = Identity { cluster, ..self.identity() };
         let saved = identity.clone();
@@ -65,7 +64,7 @@ impl Core {
         Ok(())
     }
 
-    /// This process must stop.
+    /// Signals that this process must stop. Only the first reason is kept and logged.
     pub(super) fn fence(&self, fence: Fence) {
         self.fenced.send_if_modified(|fenced| {
             let first = fenced.is_none();
@@ -84,7 +83,7 @@ impl Core {
         self.metrics().state == ServerState::Leader
     }
 
-    /// The leader, and where it listens, unless it is this node or unknown.
+    /// The id and peer address of the leader. `None` if the leader is this node or unknown.
     pub(super) fn leader_address(&self) -> Option<(NodeId, String)> {
         let metrics = self.metrics();
         let leader = metrics.current_leader.filter(|&leader| leader != self.options.node.0)?;
@@ -93,7 +92,7 @@ impl Core {
         known.or_else(first).map(|address| (NodeId(leader), address))
     }
 
-    /// Calls another node and reads its answer.
+    /// Sends a control message to another node and decodes its response.
     pub(super) async fn call<A: DeserializeOwned>(
         &self,
         address: &str,
@@ -108,10 +107,10 @@ impl Core {
     }
 }
 
-/// Waits for a change of the state, but not past `deadline`.
+/// Waits until the cluster state changes or `deadline` passes.
 pub(super) async fn changed(state: &mut watch::Receiver<Arc<State>>, deadline: Instant) {
     if let Ok(Err(_)) = timeout_at(deadline, state.changed()).await {
-        // The log has stopped; whoever waits is about to be stopped as well.
+        // The log has stopped, and the calling task is about to be aborted. Sleep, so that the caller does not spin.
         tokio::time::sleep_until(deadline).await;
     }
 }

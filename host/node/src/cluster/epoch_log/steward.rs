@@ -1,9 +1,8 @@
-//! What the leader does unasked: found, form, let members follow and vote, accept them where the config says so, begin
-//! the change of the ring, or of a number of copies, that is asked for, let those go that left, and end each epoch when
-//! its time is over.
+//! The leader's reconciliation loop. It creates the cluster, forms the ring, maintains Raft's learners and voters,
+//! auto-accepts nodes, starts requested changes of the ring or of N, and advances the epoch.
 //!
-//! Every step looks at the state as it is and does the one thing that is missing, so a new leader goes on where the
-//! old one stopped, and nothing is done twice: an entry that came too late is refused by the state.
+//! Each step compares the current state with the desired one, and makes one change. So a new leader continues where the
+//! old one stopped. Nothing is done twice, because the state machine rejects an outdated entry.
 
 use super::contact::Contact;
 use super::propose::has_majority;
@@ -19,28 +18,28 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// Between two looks.
+/// The longest time between two iterations of the loop.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a change of Raft's membership may take before it is looked at again.
+/// The timeout of a change of Raft's membership.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
-/// A refused change is tried again after this long, and then after twice the time before, up to the longer one.
+/// The first and the longest pause of the exponential backoff after a failed change of Raft's membership.
 const TRY_PAUSE: Duration = Duration::from_secs(1);
 const TRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A new leader knows after this long which voters answer.
+/// After this long, a new leader knows which voters respond.
 const ANSWERS_WAIT: Duration = Duration::from_secs(2);
-/// A learner this many entries behind may become a voter: it takes part in the next majority at once.
+/// A learner may become a voter if it lags by at most this many entries, so that it can join the next majority at once.
 const VOTER_LAG_MAX: u64 = 64;
-/// The ring is made when the log is on all disks that it shall be on; so long is waited for one that does not follow.
+/// The leader forms the ring when all intended voters vote, or after this long if one of them does not catch up.
 const SPREAD_WAIT: Duration = Duration::from_secs(15);
-/// A cluster has its level before it serves; one with members of an older release is formed after this long without.
+/// The leader forms the ring after the feature level has risen, or after this long if members run an older release.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
-/// Wishes that come so soon after each other are fulfilled by one change: each one moves data.
+/// Membership change requests that are at most this far apart are combined into one change, as each change moves data.
 const WISHES_SETTLE: Duration = Duration::from_millis(500);
-/// A node that left gets this long to hear it, at least and at most, before the log forgets it.
+/// The shortest and longest time that a node that left remains a learner, so that it receives its own removal.
 const GOODBYE_MIN: Duration = Duration::from_secs(2);
 const GOODBYE_MAX: Duration = Duration::from_secs(30);
 
-/// Runs for ever; works only while this node leads.
+/// Runs until it is aborted. It makes changes only while this node is the leader.
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let begin = Instant::now();
@@ -65,22 +64,22 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// What there is, and since when this node has seen it so.
+/// The conditions that the loop waits on, each with the time when this node first observed it.
 struct Seen {
     epoch: (Epoch, Instant),
-    /// [`State::asked`].
+    /// The latest requested change ([`State::asked`]).
     asked: (u64, Instant),
-    /// Since when all have joined that the ring waits for.
+    /// When the number of members that the ring waits for was reached.
     complete: Option<Instant>,
-    /// Nodes that left and that Raft still knows.
+    /// Nodes that have left the cluster but are still Raft learners.
     departed: BTreeMap<u64, Instant>,
-    /// Since when this node leads.
+    /// When this node became the leader.
     leads: Option<Instant>,
     tries: Tries,
 }
 
 impl Seen {
-    /// Whether this node has led for long enough to tell silent voters from those that it has not heard yet.
+    /// Whether this node has been the leader long enough to have a response from every voter that is up.
     fn knows_who_answers(&self, voters: usize) -> bool {
         voters == 1 || self.leads.is_some_and(|since| since.elapsed() >= ANSWERS_WAIT)
     }
@@ -106,7 +105,7 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Seen) -> Option<Entr
         return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
     }
     if state.ring.is_none() {
-        // Whoever is told that the cluster serves may count on it that one lost node does not take the log along.
+        // Once the cluster serves requests, the log must survive the loss of one node.
         let complete = seen.complete?;
         if !is_spread(core.metrics().membership_config.membership(), state) && complete.elapsed() < SPREAD_WAIT {
             return None;
@@ -149,7 +148,8 @@ async fn propose(core: &Core, entry: Entry) {
     }
 }
 
-/// Lets every member follow the log, the right ones vote, and those go that left.
+/// Makes the next change of Raft's membership: adds a member as a learner, changes the voters, or removes nodes that
+/// left.
 async fn tend_members(core: &Core, state: &State, seen: &mut Seen) {
     let metrics = core.metrics();
     let change = next_change(core, &metrics, state, seen);
@@ -162,7 +162,8 @@ async fn tend_members(core: &Core, state: &State, seen: &mut Seen) {
     seen.tries.note(what, changed, Instant::now());
 }
 
-/// The next change of Raft's membership, in words as well. It needs a majority of the voters, so none is begun without.
+/// The next change of Raft's membership, with a description for the log. `None` if there is none, or no majority to
+/// commit it.
 fn next_change(
     core: &Core,
     metrics: &RaftMetrics<u64, BasicNode>,
@@ -174,7 +175,7 @@ fn next_change(
     }
     let membership = metrics.membership_config.membership();
     let left_out = |(node, _): &(&NodeId, &Member)| membership.get_node(&node.0).is_none();
-    // A node that is being let in is about to follow.
+    // A node that is being admitted is about to be added as a learner by the admission itself.
     let none_joins = core.admissions.try_lock().is_ok();
     if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
@@ -190,7 +191,7 @@ fn next_change(
             voters.map(|voters| voters.into_iter().map(|node| node.0).collect::<BTreeSet<u64>>())
         }
         [_] => None,
-        // A change that another leader left half done is finished first.
+        // First complete a joint configuration that a previous leader left behind.
         [.., next] => Some(next.clone()),
         [] => None,
     };
@@ -203,7 +204,7 @@ fn next_change(
     (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), what))
 }
 
-/// Changes that were refused or not confirmed. Each is tried again after a pause that grows, and told once.
+/// The exponential backoff of each failed membership change, by its description. Only the first failure is logged.
 #[derive(Default)]
 struct Tries(BTreeMap<String, (Instant, Duration)>);
 
@@ -224,12 +225,13 @@ impl Tries {
     }
 }
 
-/// The last entry that a node is known to have.
+/// The index of the last entry that `node` is known to have replicated.
 fn matched(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&node).copied().flatten().map(|matched| matched.index)
 }
 
-/// Learners that left the cluster, and have heard so or had their time to.
+/// The learners that have left the cluster and can be removed: they have replicated their removal, or the wait has
+/// timed out.
 fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Seen) -> BTreeSet<u64> {
     let membership = metrics.membership_config.membership();
     let left = |node: &u64| state.removed.contains_key(&NodeId(*node));
@@ -243,7 +245,7 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut See
     left.into_iter().filter(ripe).collect()
 }
 
-/// Whether all vote that shall, were all of them ready.
+/// Whether Raft's voters are the intended ones, assuming that all members are caught up and reachable.
 fn is_spread(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_change_is_tried_again_after_a_pause_that_grows() {
+    fn a_failed_change_is_retried_with_exponential_backoff() {
         let (mut tries, mut now) = (Tries::default(), Instant::now());
         let mut pauses = Vec::new();
         for _ in 0..8 {
@@ -298,6 +300,6 @@ mod tests {
         }
         assert!(pauses.is_sorted() && pauses[0] == TRY_PAUSE && pauses[7] == TRY_PAUSE_MAX, "{pauses:?}");
         tries.note("b".to_owned(), Ok(()), now);
-        assert!(tries.may("a", now), "the membership is another one now");
+        assert!(tries.may("a", now), "a successful change resets all backoffs");
     }
 }

@@ -1,8 +1,8 @@
-//! Raft's log, vote, state machine and snapshots on the node's own store.
+//! Stores Raft's log, vote, state machine and snapshots in the node's own store.
 //!
-//! All of it lies in `Table::Log`, under one-byte prefixes. Entries and votes are on the disk before Raft hears that
-//! they are saved. The state after each applied entry is written too, without an fsync of its own: a crash may take
-//! it back a few entries, never apart, and Raft applies those again.
+//! Everything is stored in `Table::Log`, under one-byte prefixes. Entries and votes are synced before they are
+//! acknowledged to Raft. The state after the applied entries is written too, usually without an fsync. A crash may roll
+//! it back by a few entries, atomically, and Raft then applies those entries again.
 
 mod log;
 mod machine;
@@ -20,14 +20,14 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 openraft::declare_raft_types!(
-    /// The types of the epoch log: what an entry is, and what applying one answers.
+    /// The openraft types of the epoch log: an entry, and the result of applying it.
     pub TypeConfig:
         D = Entry,
         R = Result<Applied, Refusal>,
         SnapshotData = Cursor<Vec<u8>>,
 );
 
-/// openraft's own entry: one of ours, a change of its membership, or nothing.
+/// An entry of openraft's log: a cluster [`Entry`], a change of Raft's membership, or a blank entry.
 pub(super) type RaftEntry = openraft::Entry<TypeConfig>;
 pub(super) type LogId = openraft::LogId<u64>;
 pub(super) type Vote = openraft::Vote<u64>;
@@ -35,7 +35,7 @@ pub(super) type Membership = openraft::StoredMembership<u64, openraft::BasicNode
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 type Failure = StorageError<u64>;
 
-/// Runs a store operation where blocking is allowed: an fsync must not hold up the runtime's few threads.
+/// Runs a store operation on the blocking pool, so that an fsync does not stall the runtime's few threads.
 pub(super) async fn blocking<T: Send + 'static>(
     store: &Arc<dyn Store>,
     operation: impl FnOnce(&dyn Store) -> Result<T, StoreError> + Send + 'static,
@@ -46,7 +46,7 @@ pub(super) async fn blocking<T: Send + 'static>(
         .unwrap_or_else(|error| Err(StoreError::Fatal(format!("a store operation did not finish: {error}"))))
 }
 
-/// What openraft calls a failure of `subject`.
+/// Returns a function that converts a store error to openraft's error for `subject` and `verb`.
 fn failure(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl FnOnce(StoreError) -> Failure {
     move |error| StorageIOError::new(subject, verb, AnyError::new(&error)).into()
 }

@@ -1,8 +1,8 @@
-//! What the nodes of the epoch log say to each other, and the little that it needs from the network.
+//! The messages that the nodes exchange for the epoch log, and the transport trait that carries them.
 //!
-//! Every message is one unary call: a kind, a body, an answer. Who may call at all is settled below, by the cluster
-//! key. Raft's own messages name the cluster besides, so that a node that strayed in from another one changes nothing,
-//! and whom they are for, so that nobody votes in the place of another node whose address it has now.
+//! Every message is one unary call with a kind, a body and a response. The transport authenticates callers with the
+//! cluster key. Raft messages also name their cluster, so that a node of another cluster can't change anything. They
+//! name their recipient too, so that a node that got another node's address does not vote for that node.
 
 use super::codec::{CodecError, decode, decode_grown};
 use super::storage::TypeConfig;
@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Calls to other nodes: the peer module does it over gRPC, tests in memory.
+/// The transport for calls to other nodes. Nodes use gRPC, and tests call in memory.
 pub trait Wire: Send + Sync + 'static {
-    /// Sends one call to `address` and waits for the answer, `timeout` at most.
+    /// Sends one call to `address` and waits up to `timeout` for the response.
     fn call<'a>(
         &'a self,
         address: &'a str,
@@ -27,54 +27,52 @@ pub trait Wire: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
 
-    /// Whether the address leads to this node itself. Only known before the log has started.
+    /// Whether `address` reaches this node itself. Only valid before the log has started.
     fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
 }
 
-/// Why a call has no answer.
+/// Why a call to another node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// It was never delivered: nothing happened there.
+    /// The call was not delivered, so it had no effect.
     #[error("can't reach {address}: {reason}")]
     Unreachable {
-        /// Where.
         address: String,
-        /// As the network says it.
+        /// The transport's error message.
         reason: String,
     },
-    /// No answer came in time: nobody knows what happened there.
+    /// No response arrived in time. The call may have taken effect.
     #[error("no answer in time")]
     Timeout,
-    /// The connection ended before the answer: nobody knows what happened there.
+    /// The connection closed before the response. The call may have taken effect.
     #[error("{address} did not answer: {reason}")]
     Broken {
-        /// Where.
         address: String,
-        /// As the network says it.
+        /// The transport's error message.
         reason: String,
     },
-    /// The other node answered with an error: see [`ServeError`].
+    /// The other node returned a [`ServeError`], with this message.
     #[error("{0}")]
     Refused(String),
 }
 
-/// What the body of a call is. The numbers are part of the protocol.
+/// The type of a call's body. The numbers are part of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Kind {
     /// Raft: entries, or a heartbeat.
     Append = 1,
-    /// Raft: a candidate asks for a vote.
+    /// Raft: a candidate requests a vote.
     Vote = 2,
-    /// Raft: a piece of a snapshot.
+    /// Raft: a chunk of a snapshot.
     Snapshot = 3,
-    /// An entry on its way to the leader.
+    /// An entry that is forwarded to the leader.
     Propose = 4,
-    /// A node wants in, for the first time or again.
+    /// A node requests admission, at its first start or after a restart.
     Join = 5,
-    /// Who are you?
+    /// Requests the recipient's node id, cluster id and release.
     Status = 6,
 }
 
@@ -87,7 +85,7 @@ impl TryFrom<u32> for Kind {
     }
 }
 
-/// Reads `body` as a call of this kind and forgets it: for those who try bytes that nobody would send.
+/// Decodes `body` as a call of this kind and discards the result. For fuzz tests.
 ///
 /// # Errors
 /// [`ServeError::Malformed`].
@@ -106,43 +104,41 @@ pub fn try_read(kind: Kind, body: &[u8]) -> Result<(), ServeError> {
     }
 }
 
-/// Why a call was not served. Nothing changed.
+/// Why this node rejected a call. The call had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ServeError {
-    /// A kind that this version does not know.
+    /// This release does not know the kind of the call.
     #[error("unknown control message of kind {0}; the other node may run a newer release")]
     UnknownKind(u32),
-    /// The body is no message of that kind.
+    /// The body can't be decoded as a message of its kind.
     #[error("malformed control message: {0}")]
     Malformed(String),
-    /// The body is larger than any honest one.
+    /// The body is larger than any valid message.
     #[error("a control message is {bytes} bytes, the limit is {max}")]
     TooLarge {
-        /// Its size.
         bytes: u64,
-        /// The limit.
         max: u64,
     },
     /// The sender belongs to another cluster, or this node to none yet.
     #[error("this node belongs to {ours}, but the message is for {theirs}")]
     OtherCluster {
-        /// For people.
+        /// This node's cluster, human-readable.
         ours: String,
-        /// For people.
+        /// The sender's cluster, human-readable.
         theirs: String,
     },
-    /// It listens where another node did.
+    /// The message is for another node, which had this node's address before.
     #[error("this is {ours}, but the message is for {theirs}")]
     OtherNode {
-        /// This one.
+        /// The id of this node.
         ours: NodeId,
-        /// The other one.
+        /// The intended recipient.
         theirs: NodeId,
     },
-    /// More calls than this node serves at a time.
+    /// This node already serves its maximum of concurrent calls.
     #[error("busy with {0} control calls, try again")]
     Busy(usize),
-    /// Raft can't go on here.
+    /// Raft has stopped on this node.
     #[error("the epoch log of this node has stopped: {0}")]
     Stopped(String),
 }
@@ -153,7 +149,7 @@ impl From<CodecError> for ServeError {
     }
 }
 
-/// A message between members: whose cluster, for whom, and what.
+/// A message between members, with its cluster id and its recipient.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Sealed<T> {
     pub(super) cluster: u128,
@@ -161,24 +157,24 @@ pub(super) struct Sealed<T> {
     pub(super) message: T,
 }
 
-/// See [`Kind::Propose`]. It is not handed on again: one hop, or the sender asks somebody else.
+/// The body of [`Kind::Propose`]. The recipient never forwards it again; the sender retries instead.
 pub(super) type Propose = Sealed<Entry>;
 
 /// The answer to [`Kind::Propose`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Proposed {
-    /// The entry is in the log at `index`, and this is what applying it gave.
+    /// The entry was committed at `index`, and applying it returned `result`.
     Applied { result: Result<Applied, Refusal>, index: u64 },
-    /// Not the leader, or a leader without a majority. The entry is not in the log.
+    /// The recipient is not the leader, or has no majority. The entry is not in the log.
     NotNow,
-    /// It is in the log of a leader that could not confirm it in time.
+    /// The entry was not confirmed in time, but may still be committed.
     Unconfirmed,
 }
 
-/// See [`Kind::Join`].
+/// The body of [`Kind::Join`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Join {
-    /// Zero for a directory that belongs to none yet.
+    /// Zero if the data directory belongs to no cluster yet.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     pub(super) directory: u128,
@@ -186,7 +182,7 @@ pub(super) struct Join {
     pub(super) addresses: Addresses,
     pub(super) zone: String,
     pub(super) weight: u32,
-    /// It came through a member that is not the leader, and is not handed on again.
+    /// A follower has forwarded this request, so it must not be forwarded again.
     pub(super) handed_on: bool,
     pub(super) openings: Openings,
 }
@@ -194,15 +190,15 @@ pub(super) struct Join {
 /// The answer to [`Kind::Join`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Joined {
-    /// In.
+    /// The node is admitted.
     In { cluster: u128, incarnation: Incarnation },
-    /// Never, and why.
+    /// The node is rejected permanently.
     Refused(Refused),
-    /// Not yet, and why.
+    /// The node should retry, for this reason.
     Later(String),
 }
 
-/// Why a node can't join, whatever it tries.
+/// Why a node is permanently rejected.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Refused {
     #[error(
@@ -218,11 +214,11 @@ pub(super) enum Refused {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Status {
     pub(super) node: NodeId,
-    /// Zero: none yet.
+    /// Zero if the node has not joined a cluster yet.
     pub(super) cluster: u128,
 }
 
-/// Asks who answers at an address.
+/// Requests the status of the node at `address`.
 pub(super) async fn ask_status(
     wire: &dyn Wire,
     address: &str,
@@ -234,19 +230,19 @@ pub(super) async fn ask_status(
         .map_err(|error| WireError::Broken { address: address.to_owned(), reason: error.to_string() })
 }
 
-/// Follows a [`Status`]. The first release does not send it.
+/// Appended to a [`Status`]. The first release does not send it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) release: Release,
-    /// Where it has found other members: peer addresses to ask as well.
+    /// Peer addresses at which the responding node has discovered other members.
     pub(super) others: Vec<String>,
 }
 
-/// Follows a [`Join`]. The first release does not send it, which reads as level 0.
+/// Appended to a [`Join`]. The first release does not send it, which decodes as level 0.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
-    /// Random name of the process's opening of its data directory.
+    /// The random id of this start of the process.
     pub(super) opening: u128,
-    /// The highest level that it supports.
+    /// The highest feature level that the release supports.
     pub(super) level: u32,
 }

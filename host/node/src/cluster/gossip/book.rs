@@ -1,5 +1,5 @@
-//! Where gossip finds the members. Names are looked up by tasks, away from whoever asks, again and again: behind the
-//! same name a member may come back elsewhere.
+//! Resolves the members' gossip addresses with DNS. Background tasks repeat each lookup periodically, because a member
+//! may restart at another IP address under the same name.
 
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
@@ -9,38 +9,39 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Pause after a name was not found.
+/// The pause after a failed lookup.
 const RETRY: Duration = Duration::from_secs(5);
-/// Answers that wait to be learnt at most; the tasks wait then.
+/// The capacity of the queue of lookup results. The lookup tasks wait while it is full.
 const ANSWERS_MAX: usize = 64;
 
-/// The addresses of the members, as far as they are known.
+/// The last resolved gossip address of each member.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
-    /// What the socket is.
+    /// Whether the gossip socket is an IPv6 socket.
     is_ipv6: bool,
-    /// Between two lookups of one name.
+    /// The time between two lookups of one name.
     period: Duration,
     known: BTreeMap<NodeId, SocketAddr>,
-    /// One task for each member, which ends with its entry.
+    /// One lookup task for each member. Removing the entry aborts the task.
     lookups: BTreeMap<NodeId, JoinSet<()>>,
     answers: mpsc::Receiver<(NodeId, SocketAddr)>,
     answer: mpsc::Sender<(NodeId, SocketAddr)>,
 }
 
 impl AddressBook {
-    /// An empty one, for a socket of the sixth version or of the fourth.
+    /// Creates an empty address book for an IPv6 or IPv4 socket.
     pub(crate) fn new(is_ipv6: bool, period: Duration) -> Self {
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
         Self { is_ipv6, period, known: BTreeMap::new(), lookups: BTreeMap::new(), answers, answer }
     }
 
-    /// Where `node` was last found.
+    /// The last resolved address of `node`.
     pub(crate) fn get(&self, node: NodeId) -> Option<SocketAddr> {
         self.known.get(&node).copied()
     }
 
-    /// Looks `node` up under `name` (`host:port`), now and from now on. Its last address stays until it is found.
+    /// Starts to resolve `name` (`host:port`) periodically for `node`. The previous address stays until a lookup
+    /// succeeds.
     pub(crate) fn look_up(&mut self, node: NodeId, name: String) {
         let (is_ipv6, period, answer) = (self.is_ipv6, self.period, self.answer.clone());
         let mut lookup = JoinSet::new();
@@ -60,7 +61,7 @@ impl AddressBook {
         self.lookups.insert(node, lookup);
     }
 
-    /// Waits for the next answer and takes it in. Cancel safe.
+    /// Waits for the next lookup result and stores it. Cancel safe.
     pub(crate) async fn learn(&mut self) {
         if let Some((node, address)) = self.answers.recv().await
             && self.lookups.contains_key(&node)
@@ -69,14 +70,14 @@ impl AddressBook {
         }
     }
 
-    /// Forgets all others.
+    /// Removes all nodes that are not members, and stops their lookups.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.known.retain(|node, _| is_member(*node));
         self.lookups.retain(|node, _| is_member(*node));
     }
 }
 
-/// Of the addresses behind a name, the first that the socket reaches without further ado.
+/// Picks the first address of the socket's own family, or else the first address.
 fn choose(all: &[SocketAddr], is_ipv6: bool) -> Option<SocketAddr> {
     all.iter().find(|address| address.is_ipv6() == is_ipv6).or(all.first()).copied()
 }
@@ -86,7 +87,7 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    /// Far longer than anything here takes: it only turns a hang into a failure.
+    /// Far longer than any of these tests takes. It only turns a hang into a failure.
     const PATIENCE: Duration = Duration::from_secs(20);
 
     fn at(port: u16) -> Option<SocketAddr> {
@@ -107,7 +108,7 @@ mod tests {
         let mut book = AddressBook::new(false, Duration::from_millis(1));
         book.look_up(NodeId(2), "127.0.0.1:1".to_owned());
         for _ in 0..3 {
-            timeout(PATIENCE, book.learn()).await.expect("it is looked up again");
+            timeout(PATIENCE, book.learn()).await.expect("the lookup is repeated");
         }
         assert_eq!(book.get(NodeId(2)), at(1));
 
@@ -117,10 +118,10 @@ mod tests {
                 book.learn().await;
             }
         };
-        timeout(PATIENCE, moved).await.expect("the new address takes the place of the old one");
+        timeout(PATIENCE, moved).await.expect("the new address replaces the old one");
 
         book.retain(|node| node != NodeId(2));
-        // What the task had said before it ended changes nothing.
+        // Results that the task queued before it was aborted are ignored.
         while timeout(Duration::from_millis(50), book.learn()).await.is_ok() {}
         assert_eq!(book.get(NodeId(2)), None);
     }

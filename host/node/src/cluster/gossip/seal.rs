@@ -1,14 +1,15 @@
-//! The seal around every gossip datagram: who sent it, that nobody changed it, and that it is not an old one again.
+//! Authenticated encryption (XChaCha20-Poly1305) and replay protection for gossip datagrams.
 //!
 //! ```text
-//! version 1 | cluster 8 | sender 8 | incarnation 8 | opening 16 | sequence 8 | sealed payload | tag 16
-//!                                                   `------- nonce -------'
+//! version 1 | cluster 8 | sender 8 | incarnation 8 | prefix 16 | sequence 8 | encrypted payload | tag 16
+//!                                                   `------ nonce -------'
 //! ```
-//! All of it but payload and tag is in clear, and all of it is authenticated. Numbers are big-endian.
+//! The header is plaintext, and the tag authenticates both header and payload. Numbers are big-endian.
 //!
-//! - Nonces never repeat: the opening is random for each process, the sequence counts within it.
-//! - A receiver takes each sequence number once. What is replayed to a receiver that restarted since, or to another
-//!   node, names a receiver that is not there: the membership drops it by the incarnation inside the payload.
+//! - Nonces never repeat: each process draws a random prefix, and counts the sequence number up.
+//! - A receiver accepts each sequence number once. A datagram can still be replayed to another node, or after the
+//!   receiver has restarted. The membership protocol drops it then, because the payload names the receiver's
+//!   incarnation.
 
 use crate::format::keys::ClusterKeys;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
@@ -20,13 +21,13 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Longest sealed datagram, bytes: one Ethernet frame without fragments, tunnels allowed for.
+/// The size limit of an encrypted datagram. It fits into one Ethernet frame, with a margin for tunnel headers.
 pub const SEALED_BYTES_MAX: usize = 1_400;
 
-/// Sequence numbers this far behind the highest one are taken for replays.
+/// A sequence number this far or further behind the highest one is treated as a replay.
 pub const REPLAY_WINDOW: u64 = 1_024;
 
-/// Senders whose sequence numbers are remembered. Only holders of the key take a place.
+/// The most senders that have a replay window. Only authenticated senders get one.
 pub const SENDERS_MAX: usize = 4_096;
 
 const VERSION: u8 = 1;
@@ -41,7 +42,7 @@ const HEADER: usize = NONCE.end;
 
 const _: () = assert!(HEADER + gossip::DATAGRAM_BYTES_MAX + TAG <= SEALED_BYTES_MAX);
 
-/// Separates gossip from every other use of the cluster key.
+/// The key derivation context, which separates gossip from every other use of the cluster key.
 const KEY_CONTEXT: &str = "my-key-store 2026-11 gossip datagrams, format 1";
 
 /// Why a datagram was dropped.
@@ -49,32 +50,32 @@ const KEY_CONTEXT: &str = "my-key-store 2026-11 gossip datagrams, format 1";
 pub enum DropReason {
     /// Shorter than header and tag.
     TooShort,
-    /// Longer than [`SEALED_BYTES_MAX`].
+    /// Longer than [`ENCRYPTED_BYTES_MAX`].
     TooLong,
-    /// Not a format of ours.
+    /// The format version is unknown.
     Version,
-    /// Of another cluster.
+    /// The header names another cluster.
     OtherCluster,
-    /// It names this node as its sender: another node runs under our id, or our own words came back.
+    /// The header names this node as the sender: another node uses this node's id, or the datagram was reflected.
     OwnId,
-    /// Its sender had no incarnation yet.
+    /// The sender has no incarnation yet.
     NoIncarnation,
-    /// From an opening of its sender's data directory that is over.
+    /// Sent by an earlier process of the sender, or by a second process with the same incarnation.
     Stale,
-    /// Taken before, or too old to tell.
+    /// The sequence number was already accepted, or is older than the replay window.
     Replayed,
-    /// The tag is wrong: another key, or changed on the way.
+    /// Authentication failed: the sender has another key, or the datagram was modified.
     Forged,
-    /// [`SENDERS_MAX`] senders are remembered already.
+    /// The sender is new, and [`SENDERS_MAX`] senders are already tracked.
     Crowded,
-    /// The system did not take it for sending: its buffer is full, or there is no way to the address.
+    /// The send call failed: the socket's buffer is full, or the address is unreachable.
     NotSent,
-    /// The system failed to receive.
+    /// The receive call failed.
     NotReceived,
 }
 
 impl DropReason {
-    /// All reasons, for those who count them.
+    /// All reasons, for metrics.
     pub const ALL: [Self; 12] = [
         Self::TooShort,
         Self::TooLong,
@@ -110,19 +111,20 @@ impl DropReason {
     }
 }
 
-/// The cipher of one cluster: the cluster's id is part of its key.
+/// Creates the cipher of one cluster. Its key is derived from the cluster key and the cluster id.
 fn cipher(key: &[u8; 32], cluster: u128) -> XChaCha20Poly1305 {
     let mut derivation = blake3::Hasher::new_derive_key(KEY_CONTEXT);
     derivation.update(key).update(&cluster.to_be_bytes());
     XChaCha20Poly1305::new(&Key::from(*derivation.finalize().as_bytes()))
 }
 
-/// What of the cluster's id is shown in clear: enough to drop the neighbours' datagrams without work.
+/// The part of the cluster id in the plaintext header. It lets a receiver drop other clusters' datagrams without
+/// decrypting.
 fn cluster_prefix(cluster: u128) -> [u8; 8] {
     ((cluster >> 64) as u64).to_be_bytes()
 }
 
-/// Seals what this process sends. One per process and key: it owns the sequence numbers.
+/// Encrypts outgoing datagrams. It owns the sequence numbers, so a process must have only one for each key.
 pub struct Sealer {
     cipher: XChaCha20Poly1305,
     me: NodeId,
@@ -138,17 +140,18 @@ impl fmt::Debug for Sealer {
 }
 
 impl Sealer {
-    /// `opening` must be random: it is what keeps nonces of different processes apart.
+    /// `nonce_prefix` must be random, so that different processes never use the same nonce.
     #[must_use]
     pub fn new(key: &[u8; 32], me: NodeId, cluster: u128, opening: [u8; 16]) -> Self {
         let cluster_shown = cluster_prefix(cluster);
         Self { cipher: cipher(key, cluster), me, cluster: cluster_shown, opening, sequence: AtomicU64::new(0) }
     }
 
-    /// Seals `data` into `out` and returns the length of the datagram.
+    /// Encrypts `data` into `out` and returns the length of the datagram.
     ///
     /// # Errors
-    /// [`DropReason::NoIncarnation`] for incarnation zero, [`DropReason::TooLong`]; `out` then holds nothing of use.
+    /// [`DropReason::NoIncarnation`] for incarnation zero, or [`DropReason::TooLong`]. The content of `out` is then
+    /// undefined.
     pub fn seal(
         &self,
         incarnation: Incarnation,
@@ -162,7 +165,7 @@ impl Sealer {
         if end + TAG > SEALED_BYTES_MAX {
             return Err(DropReason::TooLong);
         }
-        // Relaxed: only uniqueness counts, and fetch_add alone gives it.
+        // `Relaxed` is enough: the numbers only have to be unique, which `fetch_add` guarantees.
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         out[0] = VERSION;
         out[CLUSTER].copy_from_slice(&self.cluster);
@@ -182,9 +185,9 @@ impl Sealer {
     }
 }
 
-/// Opens what others sealed.
+/// Authenticates and decrypts incoming datagrams, and rejects replays.
 pub struct Opener {
-    /// One for each accepted key.
+    /// One cipher for each accepted cluster key.
     ciphers: Vec<XChaCha20Poly1305>,
     me: NodeId,
     cluster: [u8; 8],
@@ -197,30 +200,27 @@ impl fmt::Debug for Opener {
     }
 }
 
-/// What was inside a datagram, and who certainly sent it.
+/// The payload of a datagram, and its authenticated sender.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Opened<'a> {
-    /// The sender.
     pub from: NodeId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
-    /// What it said.
     pub data: &'a [u8],
 }
 
 impl Opener {
-    /// Takes what others of the same key and `cluster` say; `me` is not one of them.
+    /// Accepts datagrams from nodes of `cluster` that have one of `keys`, except from `me`.
     #[must_use]
     pub fn new(keys: &ClusterKeys, me: NodeId, cluster: u128) -> Self {
         let ciphers = keys.accepted().map(|key| cipher(key, cluster)).collect();
         Self { ciphers, me, cluster: cluster_prefix(cluster), senders: BTreeMap::new() }
     }
 
-    /// Opens a datagram in place. Whatever is not sealed right costs at most one authentication of
-    /// [`SEALED_BYTES_MAX`] bytes for each key, and leaves no trace.
+    /// Authenticates and decrypts a datagram in place. An invalid datagram costs at most one authentication of
+    /// [`ENCRYPTED_BYTES_MAX`] bytes for each key.
     ///
     /// # Errors
-    /// [`DropReason`], and nothing changed but the bytes.
+    /// [`DropReason`]. The replay windows are then unchanged, but `datagram` may be modified.
     pub fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Result<Opened<'a>, DropReason> {
         if datagram.len() < HEADER + TAG {
             return Err(DropReason::TooShort);
@@ -231,14 +231,14 @@ impl Opener {
         let (header, sealed) = datagram.split_at_mut(HEADER);
         let claim = self.precheck(header)?;
         let (payload, tag) = sealed.split_at_mut(sealed.len() - TAG);
-        // Not a panic on any input: the tail was split off at exactly TAG bytes.
+        // This can't fail: the tag was split off at exactly `TAG` bytes.
         let tag = Tag::try_from(&*tag).map_err(|_| DropReason::TooShort)?;
-        // A cipher with the wrong key leaves the payload as it is.
+        // A failed decryption leaves the payload unchanged, so the next key can be tried.
         self.ciphers
             .iter()
             .find_map(|cipher| cipher.decrypt_inout_detached(&nonce(header), header, (&mut *payload).into(), &tag).ok())
             .ok_or(DropReason::Forged)?;
-        // Only now the claim is a fact, and may be remembered.
+        // The header is authenticated only here, so the replay window must not be updated earlier.
         let heard = self.senders.entry(claim.from).or_insert_with(|| Heard::new(&claim));
         if heard.incarnation < claim.incarnation {
             *heard = Heard::new(&claim);
@@ -247,7 +247,7 @@ impl Opener {
         Ok(Opened { from: claim.from, incarnation: claim.incarnation, data: payload })
     }
 
-    /// Everything that can be refused without touching the cipher.
+    /// Parses the header and runs all checks that need no decryption.
     fn precheck(&self, header: &[u8]) -> Result<Claim, DropReason> {
         if header[0] != VERSION {
             return Err(DropReason::Version);
@@ -274,7 +274,7 @@ impl Opener {
     }
 }
 
-/// What a header says, not yet proved.
+/// The fields of a header that is not authenticated yet.
 struct Claim {
     from: NodeId,
     incarnation: Incarnation,
@@ -282,7 +282,7 @@ struct Claim {
     sequence: u64,
 }
 
-/// Which sequence numbers of one sender were taken: a bitmap that slides with the highest one.
+/// The accepted sequence numbers of one sender, as a bitmap that slides with the highest number.
 struct Heard {
     incarnation: Incarnation,
     opening: [u8; 16],
@@ -296,8 +296,8 @@ impl Heard {
         Self { incarnation: claim.incarnation, opening: claim.opening, highest: 0, taken }
     }
 
-    /// An incarnation belongs to one opening of one process, so a lower one is over, and a second opening under the
-    /// same one is nobody that the epoch log admitted.
+    /// Rejects stale and replayed datagrams. The epoch log grants an incarnation to exactly one process. So a lower
+    /// incarnation is from a process that has ended, and a second nonce prefix is from one that was never admitted.
     fn check(&self, claim: &Claim) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
@@ -341,7 +341,7 @@ fn nonce(header: &[u8]) -> XNonce {
     nonce
 }
 
-/// Eight bytes as a number; the callers' ranges are eight long.
+/// Decodes eight big-endian bytes.
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_sealed_opens_once() {
+    fn a_datagram_is_accepted_only_once() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
         for data in [&b""[..], b"hello", &[3; gossip::DATAGRAM_BYTES_MAX]] {
             let datagram = seal(&sealer, 5, data);
@@ -384,15 +384,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_not_readable_on_the_wire() {
-        let (sealer, secret) = (sealer(1, 1), b"a sentence that nobody shall read");
+    fn the_payload_is_not_readable_on_the_wire() {
+        let (sealer, secret) = (sealer(1, 1), b"a payload that must remain secret");
         let (first, second) = (seal(&sealer, 5, secret), seal(&sealer, 5, secret));
         assert!(!first.windows(8).any(|window| secret.windows(8).any(|part| part == window)));
-        assert_ne!(first[HEADER..], second[HEADER..], "equal words look different");
+        assert_ne!(first[HEADER..], second[HEADER..], "equal payloads must have different ciphertexts");
     }
 
     #[test]
-    fn any_flipped_bit_is_noticed_and_does_no_harm() {
+    fn any_flipped_bit_is_detected_and_leaves_the_replay_window_unchanged() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
         let datagram = seal(&sealer, 5, b"hello");
         let mut reasons = BTreeSet::new();
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn any_part_of_a_datagram_is_dropped() {
+    fn a_truncated_datagram_is_dropped() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
         let datagram = seal(&sealer, 5, b"hello");
         for len in 0..datagram.len() {
@@ -426,16 +426,16 @@ mod tests {
         assert_eq!(open(&mut opener, &seal(&other_key, 5, b"x")), Err(DropReason::Forged));
         assert_eq!(open(&mut opener, &seal(&other_cluster, 5, b"x")), Err(DropReason::OtherCluster));
         assert_eq!(open(&mut opener, &seal(&same_prefix, 5, b"x")), Err(DropReason::Forged));
-        assert!(opener.senders.is_empty(), "a forger takes no place");
+        assert!(opener.senders.is_empty(), "a forged datagram must not create a replay window");
     }
 
     #[test]
-    fn our_own_name_is_dropped() {
+    fn a_datagram_with_the_receivers_own_id_is_dropped() {
         assert_eq!(open(&mut opener(), &seal(&sealer(2, 1), 5, b"x")), Err(DropReason::OwnId));
     }
 
     #[test]
-    fn who_has_no_incarnation_does_not_gossip() {
+    fn a_node_without_an_incarnation_cannot_gossip() {
         let mut out = [0; SEALED_BYTES_MAX];
         assert_eq!(sealer(1, 1).seal(Incarnation(0), b"x", &mut out), Err(DropReason::NoIncarnation));
         let mut datagram = seal(&sealer(1, 1), 5, b"x");
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_to_say_is_refused() {
+    fn an_oversized_payload_is_rejected() {
         let mut out = [0; SEALED_BYTES_MAX];
         let data = [0; SEALED_BYTES_MAX - HEADER - TAG + 1];
         assert_eq!(sealer(1, 1).seal(Incarnation(5), &data, &mut out), Err(DropReason::TooLong));
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn disorder_within_the_window_is_fine_and_nothing_opens_twice() {
+    fn reordering_within_the_window_is_accepted_and_duplicates_are_not() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
         let datagrams: Vec<_> = (0..3 * REPLAY_WINDOW).map(|n| seal(&sealer, 5, &n.to_be_bytes())).collect();
         let window = REPLAY_WINDOW as usize;
@@ -462,7 +462,7 @@ mod tests {
             }
         }
         assert!(datagrams.iter().all(|datagram| open(&mut opener, datagram) == Err(DropReason::Replayed)));
-        // One that was overtaken by a whole window can't be told from a replay any more, one less can.
+        // A datagram that is a whole window behind counts as a replay. The next one is still accepted.
         let late: Vec<_> = (0..window + 1).map(|_| seal(&sealer, 5, b"late")).collect();
         assert!(open(&mut opener, &late[window]).is_ok());
         assert_eq!(open(&mut opener, &late[0]), Err(DropReason::Replayed));
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_longer_than_the_window_forgets_what_was_before() {
+    fn a_gap_longer_than_the_window_resets_the_window() {
         let (sealer, mut opener) = (sealer(1, 1), opener());
         let first = seal(&sealer, 5, b"x");
         assert!(open(&mut opener, &first).is_ok());
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_heard_at_once_and_ends_what_was_before() {
+    fn a_new_incarnation_is_accepted_at_once_and_makes_the_old_one_stale() {
         let (before, after, mut opener) = (sealer(1, 1), sealer(1, 2), opener());
         for _ in 0..100 {
             assert!(open(&mut opener, &seal(&before, 5, b"x")).is_ok());
@@ -489,7 +489,7 @@ mod tests {
         let recorded = seal(&before, 5, b"never delivered");
         assert!(open(&mut opener, &seal(&after, 6, b"x")).is_ok());
         assert_eq!(open(&mut opener, &recorded), Err(DropReason::Stale));
-        assert_eq!(open(&mut opener, &seal(&sealer(1, 3), 6, b"x")), Err(DropReason::Stale), "a second opening");
+        assert_eq!(open(&mut opener, &seal(&sealer(1, 3), 6, b"x")), Err(DropReason::Stale), "a second process with the same incarnation");
         assert!(open(&mut opener, &seal(&after, 6, b"x")).is_ok());
     }
 
@@ -500,11 +500,11 @@ mod tests {
             assert!(open(&mut opener, &seal(&sealer(node, 1), 1, b"")).is_ok());
         }
         assert_eq!(open(&mut opener, &seal(&sealer(9, 1), 1, b"")), Err(DropReason::Crowded));
-        assert!(open(&mut opener, &seal(&sealer(10, 1), 2, b"")).is_ok(), "those who are known are heard");
+        assert!(open(&mut opener, &seal(&sealer(10, 1), 2, b"")).is_ok(), "known senders are still accepted");
     }
 
     #[test]
-    fn the_form_on_the_wire_never_changes() {
+    fn the_wire_format_never_changes() {
         let datagram = seal(&sealer(1, 9), 5, b"hello");
         let mut expected = vec![1];
         expected.extend([0xAB, 0xCD, 0xEF, 0x01, 0x23, 0x45, 0x67, 0x89]);
@@ -516,6 +516,6 @@ mod tests {
         assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
     }
 
-    /// Nodes of different builds must understand each other: a change here needs another [`VERSION`].
+    /// Nodes of different builds must be compatible, so a change of this hash needs a new [`VERSION`].
     const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
 }

@@ -1,7 +1,7 @@
 //! Samples of the latest conflicts of each keyspace, for the dashboard.
 //!
-//! The logic reports conflicts only for keyspaces with a shadow. So when a sample is due, the resolver of a keyspace is
-//! set as its own shadow for one commit or read. Between two samples, conflicts cost nothing more.
+//! The logic reports conflicts only for keyspaces with a shadow. So when a sample is due, the keyspace's resolver is
+//! set as its own shadow for one commit or read. Between two samples, conflicts have no extra cost.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const PERIOD: Duration = Duration::from_millis(250);
 const SAMPLES_PER_KEYSPACE: usize = 8;
 
-/// See the [module](self).
+/// The latest conflict samples of each keyspace.
 #[derive(Debug, Default)]
 pub struct Conflicts(Mutex<BTreeMap<KeyspaceId, Latest>>);
 
@@ -36,7 +36,7 @@ impl Conflicts {
         all
     }
 
-    /// Adds those of these keyspaces to the settings whose next sample is due.
+    /// Sets the resolver of each given keyspace as its own shadow, if a sample is due and no other shadow runs.
     pub(super) fn ask_for(&self, settings: &mut Arc<Settings>, code: impl Iterator<Item = (KeyspaceId, ResolverHash)>) {
         let (all, now) = (self.lock(), Instant::now());
         for (keyspace, active) in code {
@@ -60,7 +60,7 @@ impl Conflicts {
         latest.samples.truncate(SAMPLES_PER_KEYSPACE);
     }
 
-    /// Forgets dropped keyspaces.
+    /// Removes the samples of dropped keyspaces.
     pub(super) fn retain(&self, exists: impl Fn(&KeyspaceId) -> bool) {
         self.lock().retain(|keyspace, _| exists(keyspace));
     }

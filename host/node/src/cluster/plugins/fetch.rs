@@ -1,18 +1,19 @@
-//! Gets a component from other members, piece by piece, and believes only its hash.
+//! Downloads a plugin component from other members in chunks, and verifies it by its hash.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::port::ResolverHash;
 
-/// How often each member is asked for what it may have, before a fetch is given up for now.
+/// How many times each member is tried before a fetch fails.
 const ROUNDS: usize = 2;
 
-/// Pieces of components of other nodes.
+/// Reads chunks of plugin components from other nodes.
 pub trait Source: Send + Sync + 'static {
-    /// The bytes from `offset` on, as many as the other node likes to send at once, and how many there are in all.
+    /// Returns the total size of the component, and a chunk that starts at `offset`. The other node chooses the chunk
+    /// size.
     ///
     /// # Errors
-    /// Why there are none, for people.
+    /// A human-readable reason.
     fn piece<'a>(
         &'a self,
         address: &'a str,
@@ -21,10 +22,10 @@ pub trait Source: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(u64, Bytes), String>>;
 }
 
-/// Fetches a component of `total` bytes. What one member began another one may go on with.
+/// Fetches a component of `total` bytes. If a member fails, the download resumes from the next member.
 ///
 /// # Errors
-/// What the last member said, for people.
+/// The last member's error, human-readable.
 pub(super) async fn fetch(
     source: &dyn Source,
     addresses: &[String],
@@ -38,7 +39,7 @@ pub(super) async fn fetch(
         match go_on(source, address, hash, total, &mut bytes, &mut progress).await {
             Ok(()) if blake3::hash(&bytes) == blake3::Hash::from(hash.0) => return Ok(bytes),
             Ok(()) => {
-                // Nobody knows whose piece was wrong.
+                // The corrupt chunk may be from any member, so start over.
                 bytes.clear();
                 reason = format!("{address}: it sent something else");
             }
@@ -48,8 +49,8 @@ pub(super) async fn fetch(
     Err(reason)
 }
 
-/// The same for a component of which nobody has said how large it is, but that it has at most `bytes_max`: each member
-/// is asked for that, and for all of it.
+/// Fetches a component of unknown size, up to `bytes_max`. It requests the size from a member, and then the whole
+/// component from that member.
 pub(super) async fn fetch_unannounced(
     source: &dyn Source,
     addresses: &[String],
@@ -58,7 +59,7 @@ pub(super) async fn fetch_unannounced(
 ) -> Result<Vec<u8>, String> {
     let mut reason = "no other member has it".to_owned();
     for address in addresses {
-        // Nothing lies there, and how many bytes there are comes with every piece.
+        // A chunk beyond the end is empty, but its response still has the total size.
         let fetched = match source.piece(address, hash, u64::MAX).await {
             Ok((total, _)) if total <= bytes_max => {
                 fetch(source, std::slice::from_ref(address), hash, total, |_| ()).await
@@ -102,7 +103,7 @@ mod tests {
 
     const WHOLE: &[u8] = b"the bytes of a component";
 
-    /// Members that each send four bytes at a time, in a way of their own.
+    /// Members that send four bytes at a time. The address selects how a member misbehaves.
     #[derive(Default)]
     struct Members {
         asked: Mutex<Vec<(String, u64)>>,
@@ -127,7 +128,7 @@ mod tests {
                     "empty" => Ok((whole, Bytes::new())),
                     "floods" => Ok((whole, Bytes::from(vec![b'x'; 1_000]))),
                     "boasts" => Ok((u64::MAX, piece)),
-                    "gone" => Err("nobody there".to_owned()),
+                    "gone" => Err("connection refused".to_owned()),
                     _ => Ok((whole, piece)),
                 }
             })
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_one_member_began_another_goes_on_with() {
+    async fn an_interrupted_download_resumes_from_another_member() {
         let members = Members::default();
         assert_eq!(fetch_from(&members, &["breaks", "honest"]).await.as_deref(), Ok(WHOLE));
         let asked = members.asked.lock().unwrap();
@@ -151,20 +152,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_that_send_something_else_are_not_believed() {
+    async fn corrupt_or_missing_data_from_a_member_is_rejected() {
         for liar in ["lies", "shorter", "empty", "floods", "gone"] {
             let fetched = fetch_from(&Members::default(), &[liar, "honest"]).await;
             assert_eq!(fetched.as_deref(), Ok(WHOLE), "{liar}");
             let members = Members::default();
             let reason = fetch_from(&members, &[liar]).await.unwrap_err();
             assert!(reason.starts_with(liar), "{reason}");
-            assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "it ends");
+            assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "the number of requests is bounded");
         }
         assert_eq!(fetch_from(&Members::default(), &[]).await, Err("no other member has it".to_owned()));
     }
 
     #[tokio::test]
-    async fn of_what_nobody_has_announced_each_member_says_how_large_it_is() {
+    async fn a_component_of_unknown_size_uses_the_size_that_each_member_reports() {
         let hash = ResolverHash(*blake3::hash(WHOLE).as_bytes());
         for liar in ["lies", "shorter", "empty", "floods", "boasts", "breaks", "gone"] {
             let members = Members::default();
@@ -179,8 +180,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pieces_of_a_liar_spoil_those_of_others_only_once() {
-        // The second begins where the first broke off, the first begins anew.
+    async fn a_download_starts_over_after_a_hash_mismatch() {
+        // The second member resumes where the first one failed, and corrupts the download. The third member starts
+        // over.
         assert_eq!(fetch_from(&Members::default(), &["breaks", "lies", "honest"]).await.as_deref(), Ok(WHOLE));
     }
 }

@@ -1,10 +1,12 @@
-//! The task that makes what this node holds follow what the epoch log says.
+//! The reconciliation task that keeps this node's plugins in line with the epoch log.
 //!
-//! What the log names is fetched, checked, compiled, and then said to be held; what it does not name any more is
-//! removed. Code that fails too often here is put into quarantine for everybody.
+//! The task fetches, checks and compiles each plugin in the log, and then reports that this node has it. It deletes
+//! plugins that the log no longer lists. If a plugin fails too often on this node, the task quarantines it on all
+//! nodes.
 //!
-//! Keyspaces may name code that came with another binary than ours, and goes by the same name there. It is fetched as
-//! well, and what they name of ours is kept for others and loaded before anybody needs it.
+//! A keyspace may use a built-in plugin of another build, which differs from this build's plugin of the same name. The
+//! task fetches such plugins too. It also preloads this build's plugins that keyspaces use, and saves them for other
+//! members.
 
 use super::fetch::{Source, fetch, fetch_unannounced};
 use super::hex;
@@ -20,27 +22,27 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often it looks whether something failed too often.
+/// The longest time between two rounds. Each round checks whether a plugin has failed too often.
 const PERIOD: Duration = Duration::from_millis(250);
-/// What could not be got is tried again after this, and then after twice as long, and so on.
+/// The first and the longest pause of the exponential backoff after a failed fetch or proposal.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// How often it looks whether the files are still there.
+/// The time between two checks that the plugin files still exist.
 const LOOK: Duration = Duration::from_secs(5);
-/// Members that are asked for the same component, one after the other, before something else has its turn.
+/// The most members that one fetch tries, so that the other plugins don't wait too long.
 const ASKED_MAX: usize = 8;
-/// Files that the log has not named for so long since the start are nobody's: an upload may be in the log before this
-/// node hears of it.
+/// Files that the log does not list are deleted this long after the start. The delay lets this node catch up with
+/// uploads that are already in the log.
 const LEFTOVERS_AFTER: Duration = Duration::from_secs(600);
 
-/// Runs until the log ends.
+/// Runs the reconciliation task until the epoch log stops.
 ///
-/// `pause` is how long the first quarantine of a plugin lasts, if nodes decide on it.
+/// `pause` is the duration of a plugin's first automatic quarantine.
 pub async fn keep(plugins: Arc<Plugins>, me: NodeId, log: Arc<dyn EpochLog>, source: Arc<dyn Source>, pause: Duration) {
     let mut states = log.watch();
     let now = Instant::now();
     let mut keeper = Keeper {
-        // The log may have removed one of them since the start loaded it.
+        // The log may have removed one of these plugins since the startup loaded it.
         known: plugins.loaded(),
         plugins,
         me,
@@ -69,15 +71,15 @@ struct Keeper {
     me: NodeId,
     log: Arc<dyn EpochLog>,
     source: Arc<dyn Source>,
-    /// What the log named last time.
+    /// The plugins that the log referred to in the last round.
     known: BTreeSet<ResolverHash>,
-    /// What was in quarantine last time.
+    /// The plugins that were in quarantine in the last round.
     quarantined: BTreeSet<ResolverHash>,
-    /// See [`keep`].
+    /// The duration of a plugin's first automatic quarantine.
     pause: Duration,
-    /// Plugins whose quarantine ends by itself: since which epoch, and when this node proposes to end it.
+    /// Plugins in a temporary quarantine: the epoch in which it began, and when this node proposes to end it.
     paused: BTreeMap<ResolverHash, (Epoch, Instant)>,
-    /// When to try again what failed, and how long to wait after that.
+    /// For each plugin with a failed step: the time of the next retry, and the current backoff.
     retries: BTreeMap<ResolverHash, (Instant, Duration)>,
     looked: Instant,
     leftovers_at: Option<Instant>,
@@ -99,7 +101,7 @@ impl Keeper {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Nobody asks for what is in quarantine, and what breaks a law here would do so again and again.
+            // Don't fetch a quarantined plugin: it is not called, and a failed law check would only fail again.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -114,7 +116,7 @@ impl Keeper {
             }
             self.retries.remove(hash);
         }
-        // After the others: whom it asks may not answer.
+        // Built-in plugins come last, because the members that are tried for them may not respond.
         self.get_built_in(state).await;
     }
 
@@ -134,7 +136,8 @@ impl Keeper {
         }
     }
 
-    /// Code that keyspaces name and nobody has uploaded: without it this node would keep all versions.
+    /// Loads or fetches the built-in plugins that keyspaces use. Without its resolver, a keyspace keeps all versions on
+    /// this node.
     async fn get_built_in(&mut self, state: &State) {
         for (hash, keyspace) in built_in(state) {
             if self.plugins.is_ready(hash) || !self.is_due(hash) {
@@ -145,7 +148,7 @@ impl Keeper {
                 self.retries.remove(&hash);
                 continue;
             };
-            // Once: it is tried again and again.
+            // Log only the first failure, as the fetch is retried indefinitely.
             if !self.retries.contains_key(&hash) {
                 let what = if self.plugins.runs(hash) {
                     "the resolver of a keyspace runs, but can't be saved to disk for other members"
@@ -181,7 +184,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// From this binary, from the disk, or from another member, whose binary it was checked with.
+    /// Loads a built-in plugin from this binary, from disk, or from `fetched`. It needs no law check, as it was checked
+    /// with its binary.
     async fn shelve_built_in(
         &self,
         hash: ResolverHash,
@@ -199,7 +203,8 @@ impl Keeper {
         shelved.unwrap_or(Err(PluginError::Died)).map_err(|error| error.to_string())
     }
 
-    /// What fails too often here is quarantined everywhere; what was released may fail anew.
+    /// Proposes a quarantine for each plugin that failed too often on this node, and resumes the plugins that were
+    /// released.
     async fn quarantine(&mut self, state: &State) {
         for (hash, reason) in self.plugins.suspended() {
             let Some(plugin) = state.plugins.get(&hash) else { continue };
@@ -217,7 +222,7 @@ impl Keeper {
         self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
     }
 
-    /// `may_end`: the quarantine ends by itself, if it is the first one.
+    /// Proposes to quarantine a plugin. With `may_end`, the plugin's first quarantine ends automatically.
     async fn say_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
         let (node, reason) = (self.me, shown(reason));
@@ -228,7 +233,8 @@ impl Keeper {
         .await
     }
 
-    /// Lets plugins run again whose quarantine has lasted long enough. All nodes propose it, and the first one counts.
+    /// Proposes to end the temporary quarantines that have expired. All nodes propose this, and the first entry takes
+    /// effect.
     async fn end_pauses(&mut self, state: &State) {
         let paused: BTreeMap<ResolverHash, Epoch> = state.paused().collect();
         self.paused.retain(|hash, (since, _)| paused.get(hash) == Some(since));
@@ -241,7 +247,7 @@ impl Keeper {
         }
     }
 
-    /// From the disk, or from another member. False when it is not here and must be tried for again.
+    /// Loads a plugin from disk, or fetches it from another member. Returns false if that failed and must be retried.
     async fn get(&mut self, state: &State, hash: ResolverHash, plugin: &Plugin) -> bool {
         if self.on_disk(hash, plugin).await {
             self.plugins.note(hash, Local::Ready);
@@ -291,7 +297,7 @@ impl Keeper {
     }
 
     async fn taken(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
-        // Each member tries histories of its own.
+        // Each member checks the plugin with different histories.
         let (plugins, plugin, seed) = (Arc::clone(&self.plugins), plugin.clone(), self.me.0 << 32);
         let taken = tokio::task::spawn_blocking(move || plugins.take(&plugin, &bytes, seed));
         taken.await.map_err(|_| PluginError::Died)?
@@ -312,11 +318,11 @@ impl Keeper {
     }
 }
 
-/// Where to ask for it: those who have said that they hold it, then everybody else.
+/// The peer addresses to fetch a plugin from: first the members that reported having it, then the others.
 fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<String> {
     let alive = state.members.iter().filter(|(node, member)| **node != me && member.standing != Standing::Dead);
     let mut members: Vec<_> = alive.collect();
-    // Others each time: a few that don't answer shall not hold up everything else, nor this for ever.
+    // Rotate the list, so that a few unresponsive members can't block this fetch indefinitely.
     let turn = wall_ms() as usize % members.len().max(1);
     members.rotate_left(turn);
     members.sort_by_key(|(node, _)| !holders.contains(node));
@@ -324,7 +330,7 @@ fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<Strin
     addresses.filter(|address| !address.is_empty()).take(ASKED_MAX).collect()
 }
 
-/// A reason as the log takes it.
+/// Makes a reason valid for the epoch log: replaces control characters, and truncates it to the size limit.
 fn shown(reason: &str) -> String {
     let mut shown: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
     let end = (0..=REASON_BYTES_MAX.min(shown.len())).rev().find(|at| shown.is_char_boundary(*at));
@@ -337,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons_are_cut_where_a_character_ends_and_hold_nothing_that_moves_a_cursor() {
+    fn reasons_are_truncated_at_a_char_boundary_and_lose_control_characters() {
         assert_eq!(shown("it\u{7}trapped\nhere"), "it trapped\nhere");
         let long = shown(&"\u{e4}".repeat(REASON_BYTES_MAX));
         assert!(long.len() <= REASON_BYTES_MAX && long.chars().all(|c| c == '\u{e4}'));

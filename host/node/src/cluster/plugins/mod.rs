@@ -1,11 +1,13 @@
-//! Plugins on this node: the code that was uploaded anywhere, on its way to where it runs.
+//! Distributes uploaded plugins to this node, and loads them into the sandbox.
 //!
-//! The epoch log says which plugins there are, who holds them and who may use them; the sandbox runs them; what is
-//! between the two is here. `shelf` has the code, on the disk and in the sandbox, and checks it before a keyspace
-//! relies on it; `fetch` gets it from other members, piece by piece; `keeper` is the task that makes what this node
-//! holds follow what the log says; `shadows` asks candidates what they would have made of what others have settled.
+//! The epoch log lists the plugins, the members that have them, and the keyspaces that use them. The sandbox runs them.
+//! This module connects the two:
+//! - `registry` stores plugins on disk, checks them before a keyspace relies on them, and loads them.
+//! - `fetch` downloads plugins from other members in chunks.
+//! - `reconcile` is the task that keeps this node's plugins in line with the epoch log.
+//! - `shadows` runs plugins on trial, and compares their results with those of the active plugins.
 //!
-//! What is absent: decisions about who uses what, and native code on the network.
+//! This module does not decide which keyspace uses which plugin. Compiled native code is never sent over the network.
 
 mod conflicts;
 mod shadows;
@@ -22,7 +24,7 @@ pub use states::Unreadable;
 
 use mks_logic::port::ResolverHash;
 
-/// How people and programs write a hash: 64 hex digits.
+/// Formats a plugin hash as 64 hex digits.
 #[must_use]
 pub fn hex(hash: ResolverHash) -> String {
     blake3::Hash::from(hash.0).to_hex().to_string()

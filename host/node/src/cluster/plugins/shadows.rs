@@ -1,8 +1,8 @@
-//! Candidates that shadow the resolvers of keyspaces, on this node: asked on a thread of their own, behind a queue that
-//! nobody waits for.
+//! Runs shadow plugins (candidates) beside the active plugins of keyspaces. A separate thread calls them from a bounded
+//! queue, so requests never wait for a candidate.
 //!
-//! The thread is there while anything shadows. It takes half of a core at most, and asks a candidate that has failed
-//! only once a second: an endless loop must not take the time of clients.
+//! The thread exists only while a keyspace has a shadow. It uses at most half a core, and calls a failing candidate
+//! only once a second. So an endless loop in a candidate can't take CPU time from clients.
 
 use super::conflicts::Conflicts;
 use crate::os::clock::wall_ms;
@@ -19,31 +19,31 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Trials that wait at most; each is of one commit, or of one read.
+/// The capacity of the queue. Each trial covers one commit or one read.
 const TRIALS_MAX: usize = 16;
-/// Bytes that they hold at most: a read may have shown megabytes.
+/// The size limit of all queued trials. A single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// A candidate that has failed is left alone for so long.
+/// After a candidate has failed, its trials are skipped for this long.
 const REST: Duration = Duration::from_secs(1);
 
-/// Plugins that may be asked where nothing depends on the answer.
+/// Calls plugins in a dry run, whose results affect no data.
 pub trait Rehearse: Resolve + DataTypes {}
 
 impl<T: Resolve + DataTypes> Rehearse for T {}
 
-/// Runs plugins on trial beside the active ones, and keeps the differences.
-#[expect(missing_debug_implementations, reason = "made of what runs")]
+/// Runs plugins on trial beside the active ones, and records the differences.
+#[expect(missing_debug_implementations, reason = "the plugin runner has none")]
 pub struct Shadows {
     code: Arc<dyn Rehearse>,
     settings: ArcSwap<Settings>,
-    /// `None`: nothing shadows.
+    /// `None` while no keyspace has a shadow.
     queue: Mutex<Option<SyncSender<Trial>>>,
     desk: Arc<Desk>,
     /// The latest conflicts of all keyspaces.
     pub conflicts: Conflicts,
 }
 
-/// What the thread shares.
+/// The state that is shared with the shadow thread.
 #[derive(Default)]
 struct Desk {
     book: Mutex<Book>,
@@ -57,7 +57,7 @@ impl Desk {
 }
 
 impl Shadows {
-    /// `code` asks candidates, and holds nothing against them.
+    /// `runner` calls the candidates. It must not count their failures towards a quarantine.
     #[must_use]
     pub fn new(code: Arc<dyn Rehearse>) -> Self {
         Self {
@@ -69,7 +69,7 @@ impl Shadows {
         }
     }
 
-    /// What shadows what from now on.
+    /// Updates the shadows from the cluster state, and starts or stops the thread as needed.
     pub fn learn(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
@@ -87,7 +87,8 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// What shadows what, for work with these resolvers. It includes the keyspaces that are due for a sample.
+    /// The shadow settings for a commit or read that uses `resolvers`. They include the keyspaces whose conflict sample
+    /// is due.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -95,7 +96,7 @@ impl Shadows {
         settings
     }
 
-    /// Queues trials, or writes down that there was no time for them.
+    /// Queues trials. A trial that does not fit into the queue is counted as dropped.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
             self.conflicts.note(&trial);
@@ -108,7 +109,7 @@ impl Shadows {
         }
     }
 
-    /// Queues what a reader was shown, if somebody shall be asked about it too.
+    /// Queues a trial with the input and result of a read's plugin call, if the keyspace has a shadow.
     pub fn offer_read(&self, settings: &Settings, job: &AskJob, told: &Told) {
         let trial = match (&job.question, told) {
             (Question::Merge(siblings), Told::Merge(Ok(merged))) => {
@@ -124,13 +125,13 @@ impl Shadows {
         self.offer(trial.into_iter().collect());
     }
 
-    /// What is known of the candidate of one keyspace.
+    /// The trial results of a keyspace's candidate.
     #[must_use]
     pub fn page(&self, keyspace: KeyspaceId) -> Option<Page> {
         self.desk.book().of(keyspace).cloned()
     }
 
-    /// Gives back what does not fit.
+    /// Queues a trial, or returns it if the queue is full or the thread is not running.
     fn refused(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
@@ -154,7 +155,7 @@ impl Shadows {
     }
 }
 
-/// Until the queue is gone.
+/// Runs queued trials until the sender is dropped.
 fn run(code: &dyn Rehearse, desk: &Desk, queue: &Receiver<Trial>) {
     let mut resting: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
     while let Ok(trial) = queue.recv() {
@@ -191,7 +192,7 @@ mod tests {
     const ACTIVE: ResolverHash = ResolverHash([1; 32]);
     const CANDIDATE: ResolverHash = ResolverHash([2; 32]);
 
-    /// A candidate that waits until it may go on, and then keeps the first version or fails.
+    /// A candidate that blocks until `may_answer` is set, and then keeps the first version or fails.
     #[derive(Default)]
     struct Candidate {
         may_answer: AtomicBool,
@@ -201,7 +202,7 @@ mod tests {
 
     impl Resolve for Candidate {
         fn settle(&self, _: ResolverHash, _: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-            Err(ResolveError::Failed("nobody asks that here".into()))
+            Err(ResolveError::Failed("not used by these tests".into()))
         }
 
         fn has(&self, _: ResolverHash) -> bool {
@@ -215,21 +216,21 @@ mod tests {
                 thread::yield_now();
             }
             let fails = self.fails.load(Relaxed);
-            if fails { Err(ResolveError::Failed("it was told to".into())) } else { Ok(Merged::Kept(vec![0])) }
+            if fails { Err(ResolveError::Failed("injected failure".into())) } else { Ok(Merged::Kept(vec![0])) }
         }
     }
 
     impl DataTypes for Candidate {
         fn apply(&self, _: ResolverHash, _: (Dot, Hlc), _: &[Bytes], _: &Bytes) -> Result<NewState, TypeError> {
-            Err(TypeError::Failed("nobody asks that here".into()))
+            Err(TypeError::Failed("not used by these tests".into()))
         }
 
         fn join(&self, _: ResolverHash, _: &[Bytes]) -> Result<Bytes, TypeError> {
-            Err(TypeError::Failed("nobody asks that here".into()))
+            Err(TypeError::Failed("not used by these tests".into()))
         }
 
         fn view(&self, _: ResolverHash, _: &[Bytes], _: &Bytes) -> Result<Bytes, TypeError> {
-            Err(TypeError::Failed("nobody asks that here".into()))
+            Err(TypeError::Failed("not used by these tests".into()))
         }
     }
 
@@ -261,13 +262,13 @@ mod tests {
     fn until(what: impl Fn() -> bool) {
         let begin = Instant::now();
         while !what() {
-            assert!(begin.elapsed() < Duration::from_secs(20), "it does not happen");
+            assert!(begin.elapsed() < Duration::from_secs(20), "timed out");
             thread::sleep(Duration::from_millis(1));
         }
     }
 
     #[test]
-    fn nobody_waits_for_a_candidate_and_what_does_not_fit_is_counted() {
+    fn reads_never_wait_for_a_candidate_and_dropped_trials_are_counted() {
         let candidate = Arc::new(Candidate::default());
         let shadows = shadows(&candidate);
         read(&shadows, CANDIDATE, Merged::Kept(vec![1]));
@@ -281,11 +282,11 @@ mod tests {
         assert_eq!((figures(&shadows).differs, figures(&shadows).failures), (1, 0));
         assert_eq!(shadows.desk.waiting_bytes.load(Relaxed), 0);
         read(&shadows, ACTIVE, Merged::Value(vec![0; WAITING_BYTES_MAX].into()));
-        assert_eq!(figures(&shadows).dropped, 4, "nor what is too large");
+        assert_eq!(figures(&shadows).dropped, 4, "an oversized trial is dropped too");
     }
 
     #[test]
-    fn a_candidate_that_fails_is_left_alone_for_a_while() {
+    fn a_failing_candidate_is_skipped_during_its_cooldown() {
         let candidate = Arc::new(Candidate::default());
         candidate.fails.store(true, Relaxed);
         candidate.may_answer.store(true, Relaxed);
@@ -296,14 +297,14 @@ mod tests {
         until(|| figures(&shadows).conflicts + figures(&shadows).dropped == 10);
         let now = figures(&shadows);
         assert!(now.failures == now.conflicts && now.conflicts <= 2 && now.differs == 0, "{now:?}");
-        assert!(shadows.page(KEYSPACE).unwrap().failure.unwrap().contains("it was told to"));
+        assert!(shadows.page(KEYSPACE).unwrap().failure.unwrap().contains("injected failure"));
     }
 
     #[test]
-    fn the_thread_goes_with_the_last_shadow() {
+    fn the_thread_exits_when_the_last_shadow_is_removed() {
         let candidate = Arc::new(Candidate::default());
         let shadows = shadows(&candidate);
-        assert_eq!(Arc::strong_count(&candidate), 3, "the thread has one");
+        assert_eq!(Arc::strong_count(&candidate), 3, "the thread holds a reference");
         shadows.learn(&State::default());
         until(|| Arc::strong_count(&candidate) == 2);
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));

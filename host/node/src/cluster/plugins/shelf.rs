@@ -1,4 +1,4 @@
-//! The code that this node has: on its disk, in the sandbox, and looked at before anybody relies on it.
+//! The plugins of this node: checks them, stores them on disk, and loads them into the sandbox.
 
 use super::hex;
 use super::shadows::Shadows;
@@ -15,127 +15,123 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// Made-up histories that the node which takes an upload tries, and each other member with a seed of its own.
+/// The random histories that a plugin is checked with: by the node that receives the upload, and by each other member
+/// with its own seed.
 const CASES_AT_UPLOAD: u32 = 1_000;
 const CASES_AT_FETCH: u32 = 200;
-/// A slow plugin has been tried enough after this time, however many histories that were: somebody waits for the
-/// answer.
+/// The time limit of a check, because a client is waiting. A slow plugin is checked with fewer histories.
 const CHECK_TIME: Duration = Duration::from_secs(15);
-/// Histories that are tried with the same instances.
+/// The number of histories that are checked with the same plugin instances.
 const CASES_AT_ONCE: u32 = 10;
-/// Uploads that one node takes at the same time, from the first byte until the log has said yes or no. Each holds a
-/// whole component in memory, and of two with the same code one must not clear away what the other has promised.
+/// Concurrent uploads on one node, from the first byte until the epoch log accepts or rejects the plugin. Each upload
+/// holds a whole component in memory. Also, a failed upload must not delete the file of a concurrent upload of the same
+/// plugin.
 const UPLOADS_MAX: usize = 1;
 
-/// Why code is not taken. Nothing of it stays.
+/// Why a plugin was rejected. Nothing of the plugin is kept.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginError {
-    /// It is no component that may run.
+    /// The sandbox can't load the component.
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
-    /// It is one of another kind.
+    /// The component is a storage adapter or a storage engine.
     #[error(
         "{name} is a {kind}, but only resolvers and data types can be installed on a running cluster. Set the path of \
          the component in `storage.adapter` of each node instead"
     )]
     Kind {
-        /// What it calls itself.
+        /// The name that the plugin declares.
         name: String,
-        /// What it is.
         kind: &'static str,
     },
-    /// It breaks a law.
+    /// The plugin violates a law that replicas need to converge.
     #[error("{name} breaks a law, so replicas would not agree: {broken}")]
     Lawless {
-        /// What it calls itself.
+        /// The name that the plugin declares.
         name: String,
-        /// How.
+        /// The violated law and the counterexample.
         broken: Box<Broken>,
     },
-    /// There was no room to try it.
+    /// The sandbox had no capacity to check the plugin.
     #[error("this node has no memory left to check {name}. Nothing was changed; try again")]
     NoRoom {
-        /// What it calls itself.
+        /// The name that the plugin declares.
         name: String,
     },
-    /// It is part of every node.
+    /// The plugin is built into this node.
     #[error("this plugin is part of every node; use it as {0:?}, without a version")]
     Builtin(&'static str),
-    /// Another node brought it.
+    /// The plugin is built into the binary of another node.
     #[error(
         "this plugin ships with the build of another node, and keyspaces use it; name it as they do, without a version"
     )]
     BuiltinElsewhere,
-    /// The disk.
+    /// An I/O error in the plugin directory.
     #[error("the plugin directory can't be used: {0}")]
     Disk(#[from] std::io::Error),
-    /// Its thread died.
+    /// The thread that checked the plugin panicked.
     #[error("the check of the plugin panicked; this is a bug of my-key-store")]
     Died,
 }
 
-/// What a component is, as it says itself.
+/// The metadata of a plugin component.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct About {
-    /// Its code.
+    /// The BLAKE3 hash of the component.
     pub hash: ResolverHash,
-    /// Its name.
     pub name: String,
-    /// Its version.
     pub version: String,
-    /// Its size.
+    /// The size of the component.
     pub bytes: u64,
-    /// Whom it serves, and when.
+    /// Whether the plugin is a data type or a resolver, and when a resolver is called.
     pub role: Role,
 }
 
-/// What this node does about a plugin.
+/// The status of a plugin on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Local {
-    /// It is checked, compiled, and can be asked.
+    /// The plugin is checked and compiled, and can be called.
     Ready,
-    /// On its way: so many of so many bytes.
+    /// The plugin is being downloaded.
     Fetching(Progress),
-    /// It is not here, and this is why.
+    /// The plugin is not available, for this reason.
     Missing(String),
 }
 
-/// How much of something is there, bytes.
+/// The progress of a download, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
-    /// So many.
     pub done: u64,
-    /// Of so many.
     pub total: u64,
 }
 
-/// Code that keyspaces name and nobody has uploaded, with one of those keyspaces: it came with the binary of the node
-/// that was asked for them, and one that was built elsewhere may have other code of that name.
+/// The plugins that keyspaces use but that were not uploaded, each with one such keyspace. They are built into the
+/// binary of the node that configured the keyspace. Another build may have a different plugin of the same name.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
 }
 
-/// All code that the log names.
+/// All plugins that the cluster state refers to, uploaded or built in.
 pub(super) fn named(state: &State) -> BTreeSet<ResolverHash> {
     state.plugins.keys().copied().chain(built_in(state).into_keys()).collect()
 }
 
-/// See the [module](super).
-#[expect(missing_debug_implementations, reason = "made of what runs")]
+/// The plugins of this node: their files, their status, and the sandbox that runs them.
+#[expect(missing_debug_implementations, reason = "the sandbox has none")]
 pub struct Plugins {
     sandbox: Arc<Sandbox>,
     components: Arc<Components>,
     local: Mutex<BTreeMap<ResolverHash, Local>>,
     /// Plugins that see rounded timestamps: [`rounds_numbers`].
     rounding: Mutex<BTreeSet<ResolverHash>>,
-    /// Uploads under way: no garbage, although the log does not name them yet.
+    /// Uploads in progress. They must not be deleted, although the epoch log does not list them yet.
     uploading: Mutex<BTreeSet<ResolverHash>>,
     uploads: Arc<Semaphore>,
-    /// Held while built-in code is loaded: whoever needs the same waits for it, and does not compile it once more.
+    /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
     loading: Mutex<()>,
     shadows: Arc<Shadows>,
-    /// Somebody knows of something to do before the next round.
+    /// Wakes the reconciliation task before its next round is due.
     pub(super) nudge: Notify,
     pub(super) bytes_fetched: AtomicU64,
     pub(super) fetches_failed: AtomicU64,
@@ -171,25 +167,25 @@ impl Plugins {
         &self.sandbox
     }
 
-    /// The files, for other members who want them.
+    /// The component files, which this node serves to other members.
     #[must_use]
     pub fn components(&self) -> &Arc<Components> {
         &self.components
     }
 
-    /// Candidates that shadow others.
+    /// The runner of the plugins on trial.
     #[must_use]
     pub const fn shadows(&self) -> &Arc<Shadows> {
         &self.shadows
     }
 
-    /// Largest component that is taken, bytes.
+    /// The size limit of a component, in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         self.sandbox.component_bytes_max()
     }
 
-    /// What this node does about a plugin of the log.
+    /// The status on this node of a plugin that the epoch log lists.
     #[must_use]
     pub fn local(&self, hash: ResolverHash) -> Local {
         self.locals()
@@ -204,7 +200,7 @@ impl Plugins {
         self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
     }
 
-    /// Whether a plugin can be asked on this node, whatever became of its file.
+    /// Whether a plugin can be called on this node, even if its file is gone.
     #[must_use]
     pub fn runs(&self, hash: ResolverHash) -> bool {
         self.sandbox.runs(hash)
@@ -216,13 +212,13 @@ impl Plugins {
         self.components.fingerprint().unwrap_or_default()
     }
 
-    /// What was done since the start: bytes fetched from other members, and fetches that failed.
+    /// The bytes fetched from other members, and the number of failed fetches, since the node started.
     #[must_use]
     pub fn fetched(&self) -> (u64, u64) {
         (self.bytes_fetched.load(Relaxed), self.fetches_failed.load(Relaxed))
     }
 
-    /// Calls of a plugin on this node, conflicts that it settled, and calls that failed.
+    /// The counters of a plugin on this node: calls, resolved conflicts, and failed calls.
     #[must_use]
     pub fn figures(&self, hash: ResolverHash) -> (u64, u64, u64) {
         if let Some(data_type) = self.sandbox.data_type(hash) {
@@ -236,17 +232,17 @@ impl Plugins {
             .map_or((0, 0, 0), |r| (r.calls, r.conflicts, r.failures))
     }
 
-    /// Plugins that failed so often that this node does not ask them any more.
+    /// The plugins that this node no longer calls because they failed too often, each with the reason.
     pub(super) fn suspended(&self) -> Vec<(ResolverHash, String)> {
         self.sandbox.suspended()
     }
 
-    /// They may be asked again.
+    /// Lets the sandbox call a suspended plugin again.
     pub(super) fn resume(&self, hash: ResolverHash) {
         self.sandbox.resume(hash);
     }
 
-    /// Whether it can be asked, or could be if it did not fail.
+    /// Whether the plugin is loaded. It may still be suspended.
     pub(super) fn is_ready(&self, hash: ResolverHash) -> bool {
         self.locals().get(&hash) == Some(&Local::Ready)
     }
@@ -255,8 +251,8 @@ impl Plugins {
         self.locals().insert(hash, local);
     }
 
-    /// Everything that the log names and that is on the disk goes into the sandbox: before the node serves, so that a
-    /// restart makes nobody wait. It blocks.
+    /// Loads all plugins that `state` refers to and that are on disk. It blocks. The node calls this before it serves,
+    /// so that no request waits for a compilation after a restart.
     pub fn load(&self, state: &State) {
         let built_in =
             built_in(state).into_iter().map(|(hash, keyspace)| (hash, self.shelved_built_in(hash, keyspace)));
@@ -276,15 +272,15 @@ impl Plugins {
         self.locals().keys().copied().collect()
     }
 
-    /// Puts a component of the disk into the sandbox; false when there is none.
+    /// Loads a component from disk into the sandbox. Returns false if the file is missing.
     pub(super) fn shelved(&self, hash: ResolverHash, plugin: &Announced) -> Result<bool, PluginError> {
         let Some(bytes) = self.components.read(hash)? else { return Ok(false) };
         self.install(&plugin.full_name(), plugin.role, &bytes)?;
         Ok(true)
     }
 
-    /// The same for code that came with a binary. If that is ours it goes to the disk too: other members ask for it,
-    /// and the next binary of this node may not have it any more.
+    /// Loads a built-in plugin from disk or from this binary. Returns false if neither has it. The plugin is also saved
+    /// to disk, because other members may request it, and this node's next binary may not contain it.
     pub(super) fn shelved_built_in(&self, hash: ResolverHash, keyspace: &Keyspace) -> Result<bool, PluginError> {
         let _one_by_one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = self.components.read(hash)?;
@@ -296,9 +292,9 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Loads the data type of a new keyspace, if it is part of this binary. All members do so when they hear of the
-    /// keyspace; whoever waits for this as well does not send operations that would wait for it on the thread that
-    /// writes.
+    /// Loads the data type of a new keyspace, if it is built into this binary. Every member also does that in the
+    /// background. Waiting for it here keeps the first operations from waiting for the compilation on the writer
+    /// thread.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
         if keyspace.role != Role::DataType {
             return;
@@ -308,7 +304,7 @@ impl Plugins {
             let hash = keyspace.resolver_hash;
             Sandbox::builtin_component(hash).map(|_| shelf.shelved_built_in(hash, &keyspace))
         };
-        // If it fails the keeper tries again, and says why.
+        // On failure, the reconciliation task retries and logs the reason.
         drop(tokio::task::spawn_blocking(load).await);
     }
 
@@ -322,7 +318,7 @@ impl Plugins {
         }
     }
 
-    /// Takes what another member has sent: checks, keeps and compiles it. It blocks.
+    /// Checks, stores and compiles a plugin that was fetched from another member. It blocks.
     pub(super) fn take(&self, plugin: &Announced, bytes: &[u8], seed: u64) -> Result<(), PluginError> {
         let name = plugin.full_name();
         self.examine(&name, bytes, Options { cases: CASES_AT_FETCH, seed, until: None })?;
@@ -331,7 +327,7 @@ impl Plugins {
         Ok(())
     }
 
-    /// A place for one upload: others wait for it to end.
+    /// Waits for a permit to receive one upload.
     pub async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.uploads).acquire_owned().await.ok()
     }
@@ -339,7 +335,7 @@ impl Plugins {
     /// Checks, loads and stores a component that a client has uploaded.
     ///
     /// # Errors
-    /// [`PluginError`]; nothing of it is kept.
+    /// [`PluginError`]. Nothing of the plugin is kept.
     pub async fn receive(
         self: &Arc<Self>,
         turn: OwnedSemaphorePermit,
@@ -355,7 +351,7 @@ impl Plugins {
             let about = shelf.examine("the upload", &bytes, options).inspect_err(|_| shelf.refused(&bytes))?;
             let hash = about.hash;
             let known = shelf.locals().contains_key(&hash);
-            // From here on it is no garbage.
+            // From here on, the plugin is protected from deletion.
             shelf.uploads_under_way().insert(hash);
             let upload = Upload { shelf: Arc::clone(&shelf), about, keeps: known, _turn: turn };
             shelf.components.write(&bytes)?;
@@ -366,7 +362,7 @@ impl Plugins {
         taken.await.map_err(|_| PluginError::Died)?
     }
 
-    /// To look at code means to compile it: what that has left goes, unless it is code that the log names.
+    /// Evicts the compiled code that the check of a rejected upload left behind, unless this node uses that plugin.
     fn refused(&self, bytes: &[u8]) {
         let hash = hash_of(bytes);
         if !self.locals().contains_key(&hash) {
@@ -406,7 +402,7 @@ impl Plugins {
         };
         let cases = match checked {
             Ok(cases) => cases,
-            // A call without an answer breaks a law, and the component may have had no part in it.
+            // A call that failed for lack of sandbox capacity looks like a broken law, but is not the plugin's fault.
             Err(_) if self.sandbox.shortages() > shortages => return Err(PluginError::NoRoom { name }),
             Err(broken) => return Err(PluginError::Lawless { name, broken }),
         };
@@ -421,7 +417,8 @@ impl Plugins {
         Ok(About { hash, name, version, bytes: bytes.len() as u64, role })
     }
 
-    /// Forgets what the log does not name any more: files, code in the sandbox, native code.
+    /// Deletes a plugin that the epoch log no longer lists: its file, its instances in the sandbox, and its compiled
+    /// code.
     pub(super) fn discard(&self, hash: ResolverHash) {
         if self.uploads_under_way().contains(&hash) {
             return;
@@ -434,7 +431,7 @@ impl Plugins {
         }
     }
 
-    /// Plugins that run here although their file is gone: somebody else lost the directory for us.
+    /// The loaded plugins whose files are missing, because something outside the node deleted them.
     pub(super) fn without_file(&self) -> Vec<ResolverHash> {
         let files = self.components.list().unwrap_or_default();
         let locals = self.locals();
@@ -442,7 +439,7 @@ impl Plugins {
         ready.filter(|hash| !files.contains(hash)).collect()
     }
 
-    /// Files that the log does not name.
+    /// The component files that the cluster state does not refer to.
     pub(super) fn leftovers(&self, state: &State) -> Vec<ResolverHash> {
         let (files, named) = (self.components.list().unwrap_or_default(), named(state));
         files.into_iter().filter(|hash| !named.contains(hash)).collect()
@@ -461,9 +458,9 @@ fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
 }
 
-/// Looks for a broken law in as many histories as asked, or as there is time for. Returns their number.
+/// Checks the laws with `all.cases` histories, or as many as fit into the time limit. Returns how many were checked.
 fn tried(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // Also for the search for a smaller counterexample: one that is hard to read is better than none for many minutes.
+    // The deadline also limits the shrinking of a counterexample: a long one is better than a wait of many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);
@@ -473,18 +470,17 @@ fn tried(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) 
     Ok(tried)
 }
 
-/// An upload that was taken, until the log names it. Dropped before that, it leaves nothing behind.
-#[expect(missing_debug_implementations, reason = "made of what runs")]
+/// An accepted upload that the epoch log does not list yet. Dropping it without [`Self::keep`] deletes the plugin.
+#[expect(missing_debug_implementations, reason = "the sandbox has none")]
 pub struct Upload {
     shelf: Arc<Plugins>,
-    /// What it is.
     pub about: About,
     keeps: bool,
     _turn: OwnedSemaphorePermit,
 }
 
 impl Upload {
-    /// The log names it, or may do so soon.
+    /// Keeps the plugin, because the epoch log lists it or may do so soon.
     pub fn keep(mut self) {
         self.keeps = true;
     }
@@ -505,10 +501,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_looks_for_a_broken_law_is_told_when_to_stop() {
+    fn the_law_check_gets_a_deadline() {
         let begun = Instant::now();
         let check = |options: &Options| {
-            let until = options.until.expect("somebody waits for the answer");
+            let until = options.until.expect("the check has a deadline");
             assert!((begun + CHECK_TIME..=Instant::now() + CHECK_TIME).contains(&until));
             Ok(Passed { cases: options.cases, ..Passed::default() })
         };

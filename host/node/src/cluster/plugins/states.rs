@@ -1,4 +1,4 @@
-//! Tries another version of a data type on stored values, before a keyspace gets it.
+//! Checks that another version of a data type can read the stored values, before a keyspace switches to it.
 
 use super::shelf::Plugins;
 use mks_logic::model::id::{Key, KeyspaceId, PartitionId};
@@ -7,27 +7,26 @@ use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
 use mks_logic::replica::seek::sample;
 use std::time::{Duration, Instant};
 
-/// Values that are tried, ...
+/// The most values that the check reads.
 const VALUES_MAX: usize = 200;
-/// ... places where they are looked for, ...
+/// The most store lookups that the check makes to find values.
 const LOOKS_MAX: usize = 50_000;
-/// ... and the time that this may take: an operator waits.
+/// The time limit of the check. An operator is waiting for the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// A stored value that the code can't read.
+/// A stored value that the data type can't read.
 #[derive(Debug)]
 pub struct Unreadable {
-    /// Its key.
     pub key: Key,
-    /// What the data type says.
+    /// The data type's error message.
     pub reason: String,
 }
 
 impl Plugins {
-    /// Reads some stored values of a keyspace with another data type. Returns how many it has read. It blocks.
+    /// Reads a sample of a keyspace's stored values with `data_type`, and returns how many it read. It blocks.
     ///
     /// # Errors
-    /// The first value that it can't read.
+    /// The first value that the data type can't read.
     pub fn try_on_states(
         &self,
         store: &dyn Store,
@@ -35,7 +34,7 @@ impl Plugins {
         data_type: ResolverHash,
     ) -> Result<usize, Unreadable> {
         let until = Instant::now() + TIME_MAX;
-        // If the store can't read, the node has other trouble, and says so elsewhere.
+        // A read error of the store is ignored here, because the node reports it elsewhere.
         let records = sample(store, keyspace, PartitionId(0), (VALUES_MAX, LOOKS_MAX)).unwrap_or_default();
         let mut tried = 0;
         for (key, record) in records.into_iter().take_while(|_| Instant::now() < until) {
@@ -46,7 +45,7 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // The node is busy, or lacks the code: neither is the fault of the value.
+                // The node is busy or can't run the plugin. That says nothing about the value.
                 Err(TypeError::NoRoom(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

@@ -10,18 +10,18 @@ use tonic::Code;
 pub enum Retry {
     /// The same request fails again until the client or an operator changes something.
     No,
-    /// Nothing was done. The same request may succeed after a moment, or through another node at once.
+    /// Nothing was done. The same request may succeed after a moment, or immediately through another node.
     Yes,
-    /// Nothing was done. Another node may be able to do it.
+    /// Nothing was done. Another node may be able to serve the request.
     Elsewhere,
-    /// A write may have happened. With the same request id it counts once.
+    /// A write may have happened. A retry with the same request id is applied only once.
     SameId,
-    /// The change may still happen.
+    /// The change may still happen. The client should check before it retries.
     Look,
 }
 
 impl Retry {
-    /// As `docs/errors.md` has it.
+    /// The text in the *Retry* column of `docs/errors.md`.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
@@ -39,17 +39,17 @@ macro_rules! reasons {
         #[doc = $meaning:literal]
         $name:ident = $word:literal, $code:ident, $status:ident, $retry:ident, $remedy:literal $(, from($error:pat))?;
     )+) => {
-        /// A closed set of reasons. Programs depend on the words, codes and statuses: none of them may change.
+        /// Why a request failed. Clients depend on the names, gRPC codes and HTTP statuses, so none of them may change.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Reason {
             $(#[doc = $meaning] $name,)+
         }
 
         impl Reason {
-            /// All of them, in the order of the table.
+            /// All reasons, in the order of the table.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            /// The stable word for programs.
+            /// The stable, machine-readable name, such as `NOT_FOUND`.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self { $(Self::$name => $word,)+ }
@@ -61,7 +61,7 @@ macro_rules! reasons {
                 match self { $(Self::$name => Code::$code,)+ }
             }
 
-            /// The status of HTTP.
+            /// The HTTP status.
             #[must_use]
             pub const fn status(self) -> StatusCode {
                 match self { $(Self::$name => StatusCode::$status,)+ }
@@ -73,13 +73,13 @@ macro_rules! reasons {
                 match self { $(Self::$name => Retry::$retry,)+ }
             }
 
-            /// What it means.
+            /// The human-readable description.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(Self::$name => $meaning.trim_ascii(),)+ }
             }
 
-            /// What removes the cause.
+            /// What the client or an operator can do about the error.
             #[must_use]
             pub const fn remedy(self) -> &'static str {
                 match self { $(Self::$name => $remedy,)+ }
@@ -94,12 +94,13 @@ macro_rules! reasons {
     };
 }
 
-// A row: what it means; the word, the gRPC code, the status of HTTP, and whether the request may be sent again; what
-// removes the cause; and the errors of operations that have this reason.
+// Each row has: the description; the name, gRPC code, HTTP status and retry advice; the remedy; and the `OpError`
+// variants that map to the reason.
 //
-// Codes follow three rules. UNAVAILABLE: nothing was done, as clients and proxies repeat such calls by themselves.
-// DEADLINE_EXCEEDED: a write may have happened. NOT_FOUND: never for a mistyped keyspace, which would look like an
-// absent key.
+// The gRPC codes follow three rules:
+// - UNAVAILABLE only if nothing was done, because clients and proxies retry such calls automatically.
+// - DEADLINE_EXCEEDED if a write may have happened.
+// - NOT_FOUND never for a mistyped keyspace, which would look like an absent key.
 reasons! {
     /// The key is absent. This is an answer, not a fault.
     NotFound = "NOT_FOUND", NotFound, NOT_FOUND, No,
@@ -230,13 +231,13 @@ reasons! {
 }
 
 impl Reason {
-    /// True when the client's input is at fault, so that a counter goes up.
+    /// Whether the client's input caused the error. Such errors have their own counter.
     #[must_use]
     pub const fn blames_input(self) -> bool {
         matches!(self.status().as_u16(), 400 | 404 | 413) && !matches!(self, Self::NotFound)
     }
 
-    /// True when the same request may succeed a moment later, through the same node.
+    /// Whether the same request may succeed a moment later, through the same node.
     #[must_use]
     pub const fn passes(self) -> bool {
         matches!(self.retry(), Retry::Yes)
@@ -247,7 +248,7 @@ impl Reason {
 mod tests {
     use super::*;
 
-    /// The name of a code as gRPC's own pages have it.
+    /// The name of a code in the gRPC specification, such as `NOT_FOUND`.
     fn canonical(code: Code) -> String {
         let name = format!("{code:?}");
         name.chars().enumerate().fold(String::new(), |mut all, (i, letter)| {
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_repeat_unavailable_calls_only_where_nothing_was_done() {
+    fn unavailable_is_used_only_if_nothing_was_done() {
         for reason in Reason::ALL {
             let untouched = matches!(reason.retry(), Retry::Yes | Retry::Elsewhere);
             match reason.code() {
@@ -272,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_contract_names_every_reason() {
+    fn kv_proto_lists_every_reason() {
         let contract = include_str!("../../../../../proto/mks/v1/kv.proto");
         for reason in Reason::ALL {
             assert!(contract.contains(&format!("//   {} ", reason.word())), "kv.proto does not name {}", reason.word());
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_of_errors_has_the_rows_of_the_table() {
+    fn the_errors_page_matches_the_table_of_reasons() {
         let page = include_str!("../../../../../docs/errors.md");
         let section = page.split("\n## Reasons\n").nth(1).expect("the page has a section for reasons");
         let first_table = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| !line.is_empty());

@@ -1,22 +1,22 @@
-//! The memory of the machine, or of the container or service that this process runs in.
+//! Detects the memory of the machine, and the cgroup limit of the container or service that this process runs in.
 
 use std::fs;
 use std::path::Path;
 
-/// The smallest limit, bytes.
+/// The smallest memory limit that a node runs with.
 pub const LIMIT_BYTES_MIN: u64 = 256 << 20;
 
 /// The memory that a process may use, bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
-    /// Zero: it is unknown.
+    /// The machine's RAM. Zero if unknown.
     pub physical_bytes: u64,
-    /// The limit of its control group (cgroup), if that is lower.
+    /// The limit of the process's control group (cgroup), if it is lower than the machine's RAM.
     pub container_bytes: Option<u64>,
 }
 
 impl Machine {
-    /// What holds for this process.
+    /// Reads the values for this process from the operating system.
     #[must_use]
     pub fn here() -> Self {
         let (physical_bytes, groups) = (physical_bytes(), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
@@ -24,8 +24,8 @@ impl Machine {
         Self { physical_bytes, container_bytes: limit.filter(|limit| *limit < physical_bytes) }
     }
 
-    /// The limit of a node with this `node.memory_bytes_max`. The page cache counts against a container too, so the
-    /// node leaves it a fifth.
+    /// The memory limit of a node whose `node.memory_bytes_max` is `setting`. By default, the node leaves a fifth of a
+    /// container's limit to the page cache, which counts against that limit too.
     #[must_use]
     pub fn limit(self, setting: u64) -> Option<u64> {
         let limit = match (setting, self.container_bytes) {
@@ -38,7 +38,7 @@ impl Machine {
 
 #[expect(unsafe_code, reason = "the standard library does not have this call")]
 fn physical_bytes() -> u64 {
-    // SAFETY: it takes a number and returns one.
+    // SAFETY: `sysconf` takes and returns only integers.
     let ask = |name| u64::try_from(unsafe { libc::sysconf(name) }).unwrap_or(0);
     ask(libc::_SC_PHYS_PAGES).saturating_mul(ask(libc::_SC_PAGESIZE))
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_on_the_way_to_the_root_counts() {
+    fn the_lowest_limit_of_a_cgroup_and_its_parents_applies() {
         let root = tempfile::tempdir().unwrap();
         let files = [("a/b/memory.max", "max"), ("a/memory.max", "700"), ("memory/memory.limit_in_bytes", "500")];
         for (path, limit) in files {
@@ -73,7 +73,7 @@ mod tests {
         }
         assert_eq!(group_limit(root.path(), "0::/a/b\n"), Some(700));
         assert_eq!(group_limit(root.path(), "0::/\n"), None);
-        // A container sees its own group as the root, under the name that it has on the host.
+        // A container sees its own cgroup as the root, but `/proc/self/cgroup` has the group's path on the host.
         assert_eq!(group_limit(root.path(), "3:cpu:/a\n2:memory:/docker/1f\n"), Some(500));
         assert!(Machine::here().physical_bytes > 64 << 20);
     }

@@ -1,4 +1,4 @@
-//! Raft's log and vote.
+//! Implements openraft's log storage: the entries, the vote and the commit index.
 
 use super::{Failure, LogId, RaftEntry, TypeConfig, Vote, blocking, failure};
 use crate::cluster::epoch_log::codec::{decode, encode};
@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 const VOTE: &[u8] = b"v";
 const COMMITTED: &[u8] = b"c";
 const PURGED: &[u8] = b"p";
-/// Entries are `e` and the index, big endian, so that they lie in order.
+/// The key of an entry is `e` and its big-endian index, so that entries sort by index.
 const ENTRY: u8 = b'e';
 
-/// One answer to a follower carries at most this many entries, so that it stays a small message.
+/// One AppendEntries message carries at most this many entries, so that it stays small.
 const ENTRIES_PER_READ_MAX: u64 = 64;
-/// And it ends with the entry that reaches this size, for a node takes no message of more than a few times as much.
+/// An AppendEntries message ends with the entry that reaches this size. Nodes reject messages of a few times this size.
 const BYTES_PER_READ_MAX: usize = 1 << 20;
 
 /// Raft's log and vote in [`Table::Log`]. Cheap to clone; clones share the store.
@@ -28,7 +28,7 @@ pub struct LogStore {
     ends: Arc<Mutex<Ends>>,
 }
 
-/// What the store can't tell without a scan: the last entry.
+/// The last purged entry and the last entry. They are cached, because finding the last entry takes a scan.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ends {
     purged: Option<LogId>,
@@ -45,7 +45,7 @@ impl LogStore {
     /// Opens the log and finds its end.
     ///
     /// # Errors
-    /// When the store can't read, or holds something else.
+    /// If the store can't be read, or its content can't be decoded.
     pub async fn open(store: Arc<dyn Store>) -> Result<Self, StoreError> {
         let ends = blocking(&store, |store| {
             let purged = read(store, PURGED, "log id")?;
@@ -80,7 +80,7 @@ impl LogStore {
         blocking(&self.store, move |store| read(store, key, what)).await
     }
 
-    /// The entries from `from` up to `to`, without it; fewer where they reach so many bytes before.
+    /// Reads the entries in `from..to`. Stops after the entry that reaches `bytes_max`.
     async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<RaftEntry>, StoreError> {
         blocking(&self.store, move |store| {
             let (mut entries, mut room) = (Vec::new(), bytes_max);
@@ -102,7 +102,7 @@ fn entry_key(index: u64) -> Bytes {
     key.into()
 }
 
-/// One past the last possible entry.
+/// The exclusive upper bound of all entry keys.
 const fn entries_end() -> Bytes {
     Bytes::from_static(&[ENTRY + 1])
 }
@@ -119,7 +119,7 @@ fn read<T: serde::de::DeserializeOwned>(
     Ok(store.get(Table::Log, key)?.map(|bytes| decode(what, &bytes)).transpose()?)
 }
 
-/// Visits the entries from `from` up to `to`, without it, with the size of each on the disk.
+/// Visits the entries in `from..to`, each with its encoded size.
 fn scan(
     store: &dyn Store,
     from: u64,
@@ -197,7 +197,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Ok(change) => change,
             Err(error) => return Err(fail(error)),
         };
-        // An older value is legal after a crash: Raft learns the newer one again from the leader.
+        // No fsync is needed: after a crash, Raft gets the newer commit index from the leader again.
         self.apply(vec![change], Durability::Os).await.map_err(fail)
     }
 

@@ -1,4 +1,4 @@
-//! The state machine: [`State`] after each entry, and snapshots of it.
+//! Implements openraft's state machine: applies entries to the cluster [`State`], and builds and installs snapshots.
 
 use super::{Failure, LogId, Membership, RaftEntry, SnapshotMeta, TypeConfig, blocking, failure};
 use crate::cluster::epoch_log::codec::{decode, decode_state, encode, encode_state, level_of};
@@ -25,7 +25,8 @@ pub struct Machine {
     published: Arc<watch::Sender<Arc<State>>>,
 }
 
-/// The state and how far the log is applied in it: written together, so they are never apart.
+/// The cluster state, with the last applied entry and Raft's membership. They are written atomically, so they always
+/// match.
 #[derive(Clone, Debug, Default)]
 struct Image {
     applied: Option<LogId>,
@@ -46,20 +47,20 @@ impl std::fmt::Debug for Machine {
     }
 }
 
-/// The level of the cluster as a data directory knows it. A release that does not support it must not open the state.
+/// The feature level of the stored state. A release that does not support this level must not open the state.
 ///
 /// # Errors
-/// When the store can't read, or holds something else.
+/// If the store can't be read, or its content can't be decoded.
 pub(in crate::cluster::epoch_log) fn stored_level(store: &dyn Store) -> Result<u32, StoreError> {
     let image = store.get(Table::Log, IMAGE)?;
     Ok(image.map_or(Ok(0), |image| level_of(&image))?)
 }
 
 impl Machine {
-    /// Opens the state machine at what the disk holds.
+    /// Loads the state machine from the store.
     ///
     /// # Errors
-    /// When the store can't read, or holds something else.
+    /// If the store can't be read, or its content can't be decoded.
     pub async fn open(store: Arc<dyn Store>) -> Result<Self, StoreError> {
         type Parts = (Option<LogId>, Membership, State);
         let (stored, snapshot): (Option<Parts>, _) = blocking(&store, |store| {
@@ -74,7 +75,7 @@ impl Machine {
         Ok(Self { store, image: Arc::new(Mutex::new(image)), snapshot, published: Arc::new(published) })
     }
 
-    /// The latest state, now and whenever it changes.
+    /// Subscribes to the cluster state.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<State>> {
         self.published.subscribe()
@@ -84,7 +85,8 @@ impl Machine {
         self.image.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Applies entries one after the other. It blocks, and takes milliseconds where there are thousands of partitions.
+    /// Applies entries in order and stores the result. It blocks, for milliseconds if there are thousands of
+    /// partitions.
     fn step(&self, entries: Vec<RaftEntry>) -> Result<Vec<Result<Applied, Refusal>>, StoreError> {
         let mut image = self.image();
         let revision = image.state.access.revision;
@@ -100,13 +102,13 @@ impl Machine {
                 }
             });
         }
-        // A power cut must not bring back a right that this node has already refused.
+        // Sync changes of access control, so that a power cut can't bring back a revoked right.
         let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
         self.put(image, None, durability)?;
         Ok(answers)
     }
 
-    /// Stores an image, and only then shows it to anybody. It blocks.
+    /// Stores an image, and then publishes its state to the subscribers. It blocks.
     fn put(&self, image: Image, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
         let parts = (&image.applied, &image.membership, image.state.as_ref());
         let value = encode_state(image.state.level, &parts)?.into();
@@ -123,7 +125,7 @@ impl Machine {
         Ok(())
     }
 
-    /// A snapshot of the present state.
+    /// Builds a snapshot of the current state.
     fn build(&self) -> Result<Stored, StoreError> {
         let Image { applied, membership, state } = self.image();
         let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
@@ -131,7 +133,7 @@ impl Machine {
         Ok(Stored { meta, data: encode_state(state.level, state.as_ref())? })
     }
 
-    /// Stores a snapshot that was built here, unless a newer one was installed meanwhile. It blocks.
+    /// Stores a snapshot that this node has built, unless a newer one was installed meanwhile. It blocks.
     fn keep(&self, built: &Stored) -> Result<(), StoreError> {
         let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         if *snapshot > built.meta.last_log_id {
@@ -142,7 +144,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Takes over what a snapshot holds. It blocks.
+    /// Replaces the state with that of a snapshot, and stores both. It blocks.
     fn install(&self, stored: Stored) -> Result<(), StoreError> {
         let state: State = decode_state(&stored.data)?;
         let change = snapshot_change(&stored)?;
@@ -237,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_snapshot_that_was_built_does_not_replace_a_newer_one_that_was_installed() {
+    async fn a_built_snapshot_does_not_replace_a_newer_installed_one() {
         let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
         let store = mks_store::open(&options).unwrap();
         let machine = Machine::open(Arc::clone(&store)).await.unwrap();

@@ -1,7 +1,8 @@
-//! A store whose writes wait while the disk is full.
+//! A store wrapper that retries writes while the disk is full.
 //!
-//! openraft stops for good when it can't write its log, and the node stops with it. Behind this store, Raft on this
-//! node only pauses: the other voters go on without it, and it catches up when there is room. Data does not pass here.
+//! openraft stops permanently when it can't write its log, and the node stops with it. With this wrapper, Raft on this
+//! node only pauses. The other voters continue, and this node catches up when there is free space. Only the epoch log
+//! uses it.
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
@@ -10,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Pause before a write is tried again.
+/// The pause before a write is retried.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// Wraps a store, and retries its writes while the disk is full.
 pub struct PatientStore {
     store: Arc<dyn Store>,
     waits: AtomicBool,
@@ -26,13 +27,13 @@ impl std::fmt::Debug for PatientStore {
 }
 
 impl PatientStore {
-    /// Writes to `store`. They don't wait yet: a node that starts says at once that its disk is full.
+    /// Wraps `store`. Retries are off at first, so that a starting node reports a full disk immediately.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self { store, waits: AtomicBool::new(false) }
     }
 
-    /// Whether writes wait from now on. With `false`, those that wait fail, so that the node can stop.
+    /// Turns retries on or off. Turning them off fails the waiting writes, so that the node can stop.
     pub fn set_waiting(&self, waits: bool) {
         self.waits.store(waits, Ordering::Release);
     }
@@ -61,7 +62,8 @@ impl Store for PatientStore {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            // The first write that an engine can't finish is an `Io`, and says nothing of the disk.
+            // An engine reports its first failed write as `Io`, even if the disk is full. So one `Io` error is retried
+            // too.
             let is_passing = matches!(error, StoreError::Full(_)) || (matches!(error, StoreError::Io(_)) && !failed);
             if !is_passing || !self.waits.load(Ordering::Acquire) {
                 return Err(error);
@@ -92,7 +94,7 @@ mod tests {
     use std::sync::Mutex;
     use std::thread;
 
-    /// Fails as it is told to, and writes to memory otherwise.
+    /// Fails with the queued errors, and then writes to memory.
     struct Disk {
         memory: Arc<dyn Store>,
         errors: Mutex<Vec<StoreError>>,
@@ -132,11 +134,11 @@ mod tests {
     }
 
     fn full() -> StoreError {
-        StoreError::Full("no room".into())
+        StoreError::Full("no space".into())
     }
 
     #[test]
-    fn a_write_waits_for_room() {
+    fn a_write_waits_for_free_space() {
         let store = failing(&[StoreError::Io("cut short".into()), full(), full()]);
         assert_eq!(
             store.apply(vec![], Durability::Os),
@@ -149,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_pass_is_an_error_at_once() {
+    fn a_permanent_error_is_returned_without_waiting() {
         let errors = ["once", "twice"].map(|why| StoreError::Io(why.into()));
         let store = failing(&[errors[0].clone(), errors[1].clone()]);
         store.set_waiting(true);
@@ -160,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stops_waits_for_no_room() {
+    fn a_stopping_node_does_not_wait_for_free_space() {
         let store = failing(&vec![full(); 10_000]);
         store.set_waiting(true);
         thread::scope(|scope| {
