@@ -1,4 +1,4 @@
-//! The storage adapters that a config names: asked what they want, and checked to fit together.
+//! Loads the configured storage adapters, checks that they form a valid chain, and derives the options of the store.
 
 use crate::boot::config::{Adapter, Config, Link, Storage, read_key};
 use anyhow::{Context as _, bail, ensure};
@@ -10,29 +10,29 @@ use mks_store::{Adapters, Components, Engine, Options, ShadowOptions, Stack, sta
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What a store is opened with.
+/// The engine options and adapters that a store is opened with.
 #[derive(Debug)]
 pub struct Chosen {
     /// The engine, its directory and its settings.
     pub options: Options,
-    /// What stands in front of it.
+    /// The adapters in front of the engine.
     pub adapters: Adapters,
-    /// Those of them that see values, for figures.
+    /// The adapters that transform values, for metrics.
     pub values: Vec<Arc<ValueAdapter>>,
-    /// Names and versions of all that were asked, or `none`.
+    /// The names and versions of all adapters in the chain, or `none`.
     pub name: String,
 }
 
-/// Where a node keeps its store.
+/// The directory of a node's store.
 #[must_use]
 pub fn store_directory(config: &Config) -> PathBuf {
     config.node.data_dir.join("store")
 }
 
-/// Asks all adapters of a config.
+/// Loads all adapters of a configuration, and selects the engine.
 ///
 /// # Errors
-/// When one can't be loaded, refuses its options or secrets, or stands where it does not belong.
+/// If an adapter can't be loaded, rejects its options or secrets, or is at the wrong position in the chain.
 pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let storage = &config.storage;
     let directory = store_directory(config);
@@ -71,11 +71,11 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
         let shadow = storage.shadow.as_ref().map(|link| shadow(sandbox, link, storage)).transpose()?;
         Options { shadow, ..options }
     };
-    // If the directory can't be read, whoever opens it says so.
+    // An unreadable directory is reported later, when the store is opened.
     let found = stack_of(&directory).ok().flatten();
     let options = match &found {
         Some(Stack { engine: engine @ Engine::Component(_), .. }) if *engine != options.engine => {
-            // It reads what it wrote, for the copy; its options don't matter for that.
+            // The copy needs the previous plugin engine to read the old store. That engine's options don't matter here.
             let mut components = options.components;
             components.0.extend(engines(config, sandbox)?.0);
             Options { components, ..options }
@@ -113,7 +113,7 @@ fn ask(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Open
     sandbox.adapter(&source, &config).with_context(|| format!("can't start the storage adapter {name}"))
 }
 
-/// What a second engine is opened with. It gets what the values have become in front of the first one.
+/// The options of the shadow engine. It receives the values after the adapters of the main chain have transformed them.
 fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
     let opened = ask(sandbox, link, storage)?;
     let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
@@ -122,10 +122,10 @@ fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<B
     Ok(Box::new(ShadowOptions { engine, ..ShadowOptions::default() }))
 }
 
-/// The engines of the sandbox that a config names, and the one that is part of every binary.
+/// Loads the plugin engines that a configuration names, and the built-in Bitcask engine.
 ///
 /// # Errors
-/// When one of them can't be loaded.
+/// If one of the engines can't be loaded.
 pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components> {
     let storage = &config.storage;
     let links = storage.adapter.0.iter().chain(&storage.earlier).chain(&storage.shadow);
@@ -137,7 +137,7 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     Ok(engines)
 }
 
-/// Adapters that read what lies in the directory in these forms, beside those of the chain.
+/// Loads the adapters that are needed, in addition to `chain`, to read a store whose values have the encodings `forms`.
 fn earlier(
     sandbox: &Sandbox,
     storage: &Storage,
@@ -148,7 +148,7 @@ fn earlier(
     for link in &storage.earlier {
         let OpenedAdapter { values, engine, .. } = ask(sandbox, link, storage)?;
         if engine.is_some() {
-            // See `engines`.
+            // Plugin engines are loaded by `engines`.
             continue;
         }
         let values = values.with_context(|| {
@@ -161,7 +161,7 @@ fn earlier(
     }
     for form in forms {
         let is_known = chain.iter().any(|a| a.form() == *form) || earlier.iter().any(|a| a.form() == *form);
-        // It needs no secrets, so nobody has to name it.
+        // The compression adapter needs no secrets, so it is loaded even if `storage.previous_adapters` omits it.
         if !is_known && form.starts_with("compress ") {
             let opened = ask(sandbox, &Adapter::Compress.into(), storage)?;
             earlier.extend(opened.values.map(|values| values as Arc<dyn Adapt>));
@@ -170,7 +170,7 @@ fn earlier(
     Ok(earlier)
 }
 
-/// The engine that an adapter names, or that it is.
+/// The options for the engine that a plugin selects or implements. `None` if it does neither.
 ///
 /// # Errors
 /// When the adapter's plan names an engine that this binary lacks.
@@ -183,7 +183,7 @@ pub fn engine_of(defaults: Options, opened: &OpenedAdapter) -> anyhow::Result<Op
     Ok(Some(Options { engine, components, ..defaults }))
 }
 
-/// The plan's choices over the config's defaults.
+/// Overrides `defaults` with the engine and the tuning of an adapter's plan.
 fn planned(defaults: Options, plan: &StoragePlan) -> anyhow::Result<Options> {
     let Tuning { cache_bytes, memtable_bytes, separate_values_from, compression, workers } = plan.tuning;
     Ok(Options {

@@ -1,5 +1,5 @@
-//! What clients reach: gRPC and HTTP. They serve before the store is open and the epoch log runs. So a starting node
-//! answers health checks and `mks status`, and refuses requests for data at once.
+//! Runs the gRPC and HTTP servers for clients. They start before the store and the epoch log. So a starting node
+//! answers health checks and `mks status`, and rejects requests for data immediately.
 
 use super::{CALLS_MAX, OPERATORS_MAX};
 use crate::api::{grpc, http};
@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// The epoch log for the surfaces. Until it runs: no cluster, no leader, no voters.
+/// A proxy of the epoch log for the API servers. Until the log has started, it reports no cluster, leader or voters.
 #[derive(Default)]
 struct LateLog(OnceLock<Arc<dyn EpochLog>>);
 
@@ -51,13 +51,13 @@ impl EpochLog for LateLog {
     }
 }
 
-/// What the surfaces ask of the pump.
+/// The receiving ends of the queues from the API servers to the event loop.
 pub(super) struct Asked {
     pub(super) calls: mpsc::Receiver<Call>,
     pub(super) operators: mpsc::Receiver<OperatorCall>,
 }
 
-/// What exists before the store is open.
+/// The components that are created before the store is opened.
 pub(super) struct Basics {
     pub(super) key: ClusterKeys,
     pub(super) security: Arc<Security>,
@@ -71,7 +71,7 @@ pub(super) struct Basics {
     pub(super) outlines: Arc<SharedOutlines>,
 }
 
-/// The surfaces, and what they see of the node.
+/// The gRPC and HTTP servers, and their handle to the node.
 pub(super) struct Front {
     pub(super) handle: Handle,
     log: Arc<LateLog>,
@@ -80,7 +80,7 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// Serves from now on.
+    /// Starts both servers.
     pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, Asked) {
         let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
@@ -129,14 +129,14 @@ impl Front {
         (Self { handle, log, surfaces, stop }, Asked { calls: call_queue, operators: operator_queue })
     }
 
-    /// The epoch log runs.
+    /// Connects the servers to the epoch log, after it has started.
     pub(super) fn log_runs(&self, log: Arc<dyn EpochLog>) {
         self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());
         self.log.0.get_or_init(|| log);
     }
 
-    /// Returns when a surface ends by itself, and why.
+    /// Waits until one of the servers exits on its own, and returns its result.
     pub(super) async fn broke(&mut self) -> anyhow::Result<()> {
         self.surfaces
             .join_next()
@@ -145,7 +145,7 @@ impl Front {
             .context("a task that serves clients panicked")?
     }
 
-    /// Takes no new requests, and lets those under way finish.
+    /// Stops accepting requests, and waits for those in progress.
     pub(super) async fn close(mut self) {
         let _ = self.stop.send(true);
         while self.surfaces.join_next().await.is_some() {}

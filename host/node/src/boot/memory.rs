@@ -1,4 +1,4 @@
-//! Applies the memory budget at the start, and keeps the cache of outlines within it.
+//! Applies the memory budget at startup, and keeps the metadata cache within it.
 
 use crate::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
 use crate::os::memory::Budget;
@@ -22,7 +22,7 @@ pub(super) fn log(budget: &Budget) {
     }
 }
 
-/// Creates the cache of outlines, with its metrics. Under a limit, a task resizes it.
+/// Creates the metadata cache and its metrics. With a memory limit, a task resizes the cache periodically.
 pub(super) fn outlines(
     budget: &Budget,
     metrics: &Metrics,
@@ -54,7 +54,7 @@ fn samples(outlines: &SharedOutlines, bytes_max: u64) -> Vec<Sample> {
     let usage = outlines.usage();
     vec![
         gauge("outline_cache_keys", "Keys whose metadata is in memory, so that a write needs no read", usage.keys),
-        gauge("outline_cache_bytes", "Memory that their metadata takes, bytes", usage.bytes),
-        gauge("outline_cache_max_bytes", "Memory that it may take at most, bytes", bytes_max),
+        gauge("outline_cache_bytes", "Memory that the metadata cache uses, bytes", usage.bytes),
+        gauge("outline_cache_max_bytes", "Memory limit of the metadata cache, bytes", bytes_max),
     ]
 }

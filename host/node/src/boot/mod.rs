@@ -1,8 +1,10 @@
-//! From a checked config to a serving node, and back down again in order.
+//! Starts a node from a validated configuration, and shuts it down in order.
 //!
-//! Up: the data directory and its lock, the sandbox, the ports for clients, the store through its adapter, the peer
-//! port, the epoch log; and once the cluster is known, gossip, the disk threads and the pump. Down: the ports for
-//! clients first; then the pump, so that what was answered is written; then the epoch log.
+//! Startup order: the data directory and its lock, the sandbox, the client ports, the store with its adapters, the peer
+//! port and the epoch log. Gossip, the disk threads and the event loop start once the cluster id is known.
+//!
+//! Shutdown order: the client ports, then the event loop, so that all acknowledged writes are stored, then the epoch
+//! log.
 
 pub mod config;
 pub mod adapters;
@@ -56,29 +58,29 @@ use tokio::task::JoinSet;
 
 /// The resolver of the first keyspace.
 const DEFAULT_RESOLVER: &str = "lww";
-/// Requests that wait for the pump at most: a few turns of it.
+/// The capacity of the event loop's queue of client requests. It is enough for a few iterations of the loop.
 const CALLS_MAX: usize = 4_096;
-/// Operators that wait for the pump at most.
+/// The capacity of the event loop's queue of operator calls.
 const OPERATORS_MAX: usize = 16;
-/// Events that wait for the pump at most; each is a group.
+/// The capacity of the event loop's queue of events. One event can carry many messages or disk results.
 const EVENTS_MAX: usize = 4_096;
-/// How often a start that reads or copies every record says how far it is.
+/// How often a start that reads or copies every record logs its progress.
 const OPENING_SAID: Duration = Duration::from_secs(5);
 /// Threads that read the disk.
 const READERS: usize = 1;
 
-/// The cluster does not take this data directory back, whenever the node starts.
+/// The cluster has permanently rejected this data directory, so a restart can't help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Expelled(String);
 
-/// Runs a node until SIGTERM, SIGINT, or a reason of its own to stop.
+/// Runs a node until SIGTERM or SIGINT, or until it fails or has left the cluster.
 ///
 /// # Errors
-/// Everything that keeps a node from starting or makes it stop, in words for its operator. [`Expelled`] where a restart
-/// can't help.
+/// Any error that keeps the node from starting or makes it stop, with a message for the operator. [`Expelled`] if a
+/// restart can't help.
 pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
-    // Before the store opens its own.
+    // Raise the limit of open files before the store opens its files.
     let files = net::files_max();
     tracing::debug!(files, "limit of open files");
     let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
@@ -131,7 +133,7 @@ async fn start(
     let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
         return Ok(());
     };
-    // Only now: other nodes would wait for a port that is open and does not answer.
+    // Bind the peer port only after the store is open: other nodes would wait on a port that does not respond.
     let peer = Arc::new(bind("other nodes", listen.peer).await?);
     let peer_address = peer.local_addr()?;
     let gossip = UdpSocket::bind(peer_address).map_err(|error| taken("gossip (UDP)", peer_address, error))?;
@@ -190,7 +192,7 @@ fn builtin(name: &str) -> ResolverHash {
     all.iter().find(|(known, _)| *known == name).expect("the default resolver is built into every binary").1
 }
 
-/// A node whose log runs.
+/// A node whose store is open and whose epoch log is running.
 struct Booted {
     config: Config,
     basics: Basics,
@@ -221,7 +223,7 @@ impl Booted {
             control,
             Stopping::new(peers_stopped),
         ));
-        // The pump outlives the surfaces: it answers what they let finish.
+        // The event loop stops after the client ports, because it must answer their remaining requests.
         let (pump_stop, pump_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
@@ -255,14 +257,14 @@ impl Booted {
         ended
     }
 
-    /// What is on the disk can be asked before the first request comes.
+    /// Loads the plugins on disk, so that they can be called before the first request arrives.
     async fn load_plugins(&self, state: &Arc<State>) -> anyhow::Result<()> {
         let (plugins, state) = (Arc::clone(&self.basics.plugins), Arc::clone(state));
         let loaded = tokio::task::spawn_blocking(move || plugins.load(&state));
         loaded.await.context("the thread that loads plugins panicked")
     }
 
-    /// Waits until the epoch log says which cluster this is. `None` when the node is stopped before.
+    /// Waits until the cluster state has a cluster id. `None` if the node stops before that.
     async fn cluster_known(&mut self) -> anyhow::Result<Option<Arc<State>>> {
         let mut states = self.log.watch();
         let mut fenced = self.log.fenced();
@@ -340,8 +342,9 @@ impl Booted {
         })
     }
 
-    /// Loads the digests of the records, on a thread of its own. If they are missing or damaged, it reads every record
-    /// once. Also returns the keys whose stored records are in doubt. `None` if the node is stopped meanwhile.
+    /// Loads the digests of the records, on a blocking thread. If they are missing or damaged, it reads every record
+    /// once. Also returns the keys that scrub has restored but not yet compared with the other owners. `None` if the
+    /// node is stopped meanwhile.
     async fn digests(
         &self,
         state: &State,
@@ -367,7 +370,7 @@ impl Booted {
         Ok(table.map(|table| (SharedDigests::new(table), unsure)))
     }
 
-    /// Serves until somebody or something says stop, then takes the surfaces down, then the pump.
+    /// Serves until a stop is requested or a component fails. Then closes the client ports, and stops the event loop.
     async fn until_stopped(
         &mut self,
         mut pump: tokio::task::JoinHandle<Ended>,
@@ -392,7 +395,7 @@ impl Booted {
     }
 }
 
-/// The error with which this process stops because the epoch log says so; none where that is what its operator wanted.
+/// The error to exit with after the epoch log has fenced this process. `None` if the node has left as requested.
 fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<anyhow::Error> {
     let is_final = |reason: &str| {
         let refusals = [Refusal::Removed { node }, Refusal::IdTaken { node }, Refusal::RolledBack { node }];
@@ -406,12 +409,12 @@ fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<a
     }
 }
 
-/// Half of the opening's random name: gossip needs randomness, not secrecy.
+/// Derives the seed of the logic's random numbers from the boot id. Gossip needs randomness, but no secrecy.
 fn seed(opening: u128) -> u64 {
     (opening >> 64) as u64 ^ opening as u64
 }
 
-/// Hands control calls of other nodes to the epoch log.
+/// Passes control calls from other nodes to the epoch log.
 struct Control(Arc<RaftLog>);
 
 impl ControlPlane for Control {

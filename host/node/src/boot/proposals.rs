@@ -1,4 +1,4 @@
-//! Passes the entries that the logic proposes to the epoch log, one after the other. The logic repeats what fails.
+//! Passes the entries that the logic proposes to the epoch log, one at a time. The logic retries failed proposals.
 
 use crate::boot::config::Config;
 use crate::cluster::epoch_log::{EpochLog as _, RaftLog};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Entries that wait for a leader.
+/// The capacity of the queue of proposals.
 const WAITING_MAX: usize = 16;
 
 pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle>) -> mpsc::Sender<Entry> {
@@ -22,7 +22,7 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let standing = log.watch().borrow().members.get(&me).map(|member| member.standing);
             drains_since = drains_since.filter(|_| standing == Some(Standing::Leaving));
-            // A node can't serve once it has left, so it drains before.
+            // A node can't serve requests after it has left, so it drains first.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

@@ -1,20 +1,20 @@
-//! What SIGHUP applies.
+//! Reloads the configuration on SIGHUP.
 
 use crate::boot::config::{Config, Sources};
 use crate::boot::log::SetLevel;
 
-/// How a running node reads its configuration again.
+/// What a running node needs to reload its configuration.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "it has a closure")]
 pub struct Reload {
     /// Where the configuration came from.
     pub sources: Sources,
-    /// See [`crate::boot::log::Log::set_level`].
+    /// Applies a new `log.level`.
     pub set_level: SetLevel,
 }
 
 impl Reload {
-    /// Applies `log.level`, and names the sections that differ from those that the node runs with. It blocks.
+    /// Applies `log.level`, and logs which other sections have changed and need a restart. It blocks.
     pub(super) fn apply(&self, running: &Config) {
         let new = match Config::load(&self.sources) {
             Ok(new) => new,

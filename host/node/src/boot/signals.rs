@@ -1,4 +1,4 @@
-//! Unix signals.
+//! Handles Unix signals: SIGTERM and SIGINT stop the node, and SIGHUP reloads its configuration.
 
 use super::reload::Reload;
 use super::supervisor::{News, Supervisor};
@@ -17,12 +17,12 @@ pub(super) struct StopSignals {
 }
 
 impl StopSignals {
-    /// From this call on, they no longer end the process at once.
+    /// Installs the handlers, so that these signals no longer terminate the process immediately.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Says stop when a signal has come and the drain has ended. A second signal ends the drain.
+    /// Waits for a signal, drains for `drain`, and then sets `stop`. A second signal cuts the drain short.
     pub(super) async fn serve(
         mut self,
         stop: watch::Sender<bool>,
@@ -48,7 +48,8 @@ impl StopSignals {
     }
 }
 
-/// Signals that would end the node by default. `logrotate` sends them, and a terminal that is closed sends SIGHUP.
+/// SIGHUP, SIGUSR1 and SIGUSR2, which would terminate the node by default. `logrotate` sends them, and a closed
+/// terminal sends SIGHUP.
 pub(super) struct OtherSignals {
     hangup: Signal,
     first: Signal,
@@ -56,7 +57,7 @@ pub(super) struct OtherSignals {
 }
 
 impl OtherSignals {
-    /// From this call on, they no longer end the node.
+    /// Installs the handlers, so that these signals no longer terminate the process.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self {
             hangup: signal(SignalKind::hangup())?,
@@ -78,7 +79,7 @@ impl OtherSignals {
                 _ = self.first.recv() => { tracing::info!("SIGUSR1 changes nothing"); continue }
                 _ = self.second.recv() => { tracing::info!("SIGUSR2 changes nothing"); continue }
             }
-            // The end of a reload would tell systemd that a starting or stopping node has started.
+            // A completed reload sends `READY=1`, which would be wrong for a node that is starting or stopping.
             let tell = |news| {
                 if lifecycle.opened.get().is_some() && !lifecycle.drains() {
                     supervisor.tell(news);

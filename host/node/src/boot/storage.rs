@@ -1,4 +1,4 @@
-//! The sandbox, and the store behind the adapter that the config names.
+//! Starts the plugin sandbox, and opens the store with the configured storage adapters.
 
 use super::OPENING_SAID;
 use crate::boot::adapters::{self, Chosen};
@@ -19,8 +19,8 @@ use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-/// Takes the data directory for this process alone. The lock ends with the process, however it ends. A new directory is
-/// for nobody else to read.
+/// Locks the data directory exclusively. The lock is released when the process exits, even by a crash. A missing
+/// directory is created, with access only for its owner.
 pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(data_dir);
     made.with_context(|| format!("can't create the data directory {}", data_dir.display()))?;
@@ -49,8 +49,8 @@ pub(super) fn sandbox(config: &Config, metrics: &Metrics) -> anyhow::Result<(Arc
     Ok((sandbox, plugins))
 }
 
-/// Asks the adapters for their plan and opens the engine that they name, on a thread of its own: the store of another
-/// engine or chain is copied first. `None` when the node is stopped meanwhile.
+/// Loads the storage adapters and opens the engine that they select, on a blocking thread. If the engine or the adapter
+/// chain has changed, the store is copied first. Returns `None` if the node is stopped meanwhile.
 pub(super) async fn open(
     config: &Config,
     sandbox: &Arc<Sandbox>,
@@ -58,7 +58,7 @@ pub(super) async fn open(
     lifecycle: Arc<Lifecycle>,
     stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<Option<Opened>> {
-    // Adapters are compiled here, while the ports must answer.
+    // Compile the adapters on a blocking thread, because the client ports must keep responding.
     let (settings, sandbox) = (config.clone(), Arc::clone(sandbox));
     let chosen = spawn_blocking(move || adapters::choose(&settings, &sandbox));
     let chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
@@ -68,8 +68,8 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // An engine's own threads compact. But that of a component holds what clients wait for, and that of a shadow is
-    // compared with the store's.
+    // An engine's own threads compact, so they get a low priority. There are two exceptions: clients wait for the
+    // thread of a plugin engine, and a shadow engine's speed is compared with the store's.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_watched(&options, &adapters, &mut progress(lifecycle, stopped));
@@ -92,7 +92,7 @@ pub(super) async fn open(
     Ok(Some(Opened { store, adapter: name }))
 }
 
-/// Shows how far a copy is, until the node is stopped.
+/// Returns a callback that reports the progress of a store copy. It cancels the copy when the node is stopped.
 fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl FnMut(Swapping) -> bool {
     let mut said = Instant::now();
     move |Swapping { from, to, checking, entries, about }| {
@@ -107,17 +107,17 @@ fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl F
     }
 }
 
-/// 65 to 100 % of a size, another share for each node.
+/// Scales a size to between 65 and 100 %, with a different factor for each node.
 ///
-/// The owners of a partition take the same writes, and an engine keeps them waiting while a full memtable goes to the
-/// disk. With memtables of one size all owners would do so at the same moment, and a quorum would wait with them.
+/// The owners of a partition get the same writes, and an engine stalls writes while it flushes a full memtable. With
+/// equal memtable sizes, all owners would flush at the same time, and stall the quorum.
 fn staggered(bytes: u64, node: NodeId) -> u64 {
     // Multiples of the golden ratio's fraction spread evenly, however many nodes there are.
     let share = (node.0 as f64 * 0.618_033_988_749_895).fract();
     (bytes as f64 * (1.0 - 0.35 * share)) as u64
 }
 
-/// What an adapter that sees values has done.
+/// The counters of a storage adapter that transforms values.
 fn value_samples(adapter: &ValueAdapter) -> [Sample; 5] {
     let ValueAdapterCounters { packed, unpacked, damaged, foreign, failures, .. } = adapter.counters();
     let sample = |name: &'static str, help: &'static str, value: u64| Sample {
@@ -144,7 +144,7 @@ fn value_samples(adapter: &ValueAdapter) -> [Sample; 5] {
     ]
 }
 
-/// What the sandbox has done: the proof that conflicts are settled in it, and that stores are opened through it.
+/// The counters of the sandbox. They show that conflict resolution and the storage adapters do run in it.
 fn samples(sandbox: &Sandbox, plugins: &Plugins) -> Vec<Sample> {
     let counters = sandbox.counters();
     let sample = |name: &'static str, help: &'static str, labels, value: u64| Sample {
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_do_not_flush_at_the_same_size_and_nobody_beyond_the_plan() {
+    fn neighbouring_nodes_get_different_memtable_sizes_within_the_configured_one() {
         let sizes: Vec<u64> = (1..=64).map(|node| staggered(16 << 20, NodeId(node))).collect();
         assert!(sizes.iter().all(|size| (10 << 20..=16 << 20).contains(size)), "{sizes:?}");
         for three in sizes.windows(3) {

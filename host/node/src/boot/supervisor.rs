@@ -1,4 +1,4 @@
-//! Tells systemd how the node is (`Type=notify`). Without `NOTIFY_SOCKET` it does nothing.
+//! Reports the node's state to systemd (`Type=notify`). Without `NOTIFY_SOCKET` it does nothing.
 
 use crate::service::handle::Handle;
 use crate::service::status;
@@ -22,7 +22,7 @@ pub(super) enum News {
     Status(String),
 }
 
-/// Sends from a thread of its own, because a socket that is not read blocks.
+/// Notifies systemd from a separate thread, because a send blocks if the socket is not read.
 #[derive(Clone, Debug)]
 pub(super) struct Supervisor(Option<SyncSender<News>>);
 
@@ -65,7 +65,7 @@ fn send(socket: &OsStr, news: &News) {
     }
 }
 
-/// A path, or `@NAME` in the abstract namespace. The crate sd-notify knows only paths.
+/// Parses a path, or `@NAME` in the abstract namespace. The crate sd-notify supports only paths.
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {

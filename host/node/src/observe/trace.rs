@@ -1,6 +1,6 @@
 //! Distributed tracing with OpenTelemetry. A request is traced if its client sends a sampled `traceparent`.
 //!
-//! A node without an endpoint has no [`Tracer`], and reads no such header.
+//! A node without `traces.endpoint` has no [`Tracer`], and ignores the header.
 
 mod steps;
 
@@ -25,19 +25,19 @@ use std::time::Duration;
 /// The headers of W3C Trace Context.
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
-/// How long a stopping node waits for the collector to take its last spans.
+/// How long a stopping node waits for the export of its last spans.
 const LAST_SPANS: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static CURRENT: Parent;
 }
 
-/// The span under which further work belongs.
+/// The trace context of a span, as the parent of further spans.
 #[derive(Clone, Debug)]
 pub struct Parent(Arc<SpanContext>);
 
 impl Parent {
-    /// `None`: the header is malformed, or its trace is not sampled.
+    /// Parses a `traceparent` header. `None` if it is malformed, or its trace is not sampled.
     #[must_use]
     pub fn parse(traceparent: &str) -> Option<Self> {
         Self::with_state(traceparent, "")
@@ -50,7 +50,7 @@ impl Parent {
         (span.is_valid() && span.is_sampled()).then(|| Self(Arc::new(span)))
     }
 
-    /// The header that names this span.
+    /// The `traceparent` header for this span.
     pub(crate) fn header(&self) -> String {
         let mut headers = HashMap::new();
         TraceContextPropagator::new().inject_context(&self.context(), &mut headers);
@@ -85,15 +85,15 @@ impl Span {
     }
 }
 
-/// Starts spans. A thread of its own exports them in batches, and drops them if the collector is too slow.
+/// Starts spans. A background thread exports them in batches, and drops them if the collector is too slow.
 #[derive(Clone, Debug)]
 pub struct Tracer(Arc<(SdkTracer, SdkTracerProvider)>);
 
 impl Tracer {
-    /// Connects to the collector (OTLP over gRPC) when the first spans are due.
+    /// Creates a tracer. It connects to the collector (OTLP over gRPC) at the first export.
     ///
     /// # Errors
-    /// When the endpoint is no URL.
+    /// If the endpoint is not a URL.
     pub fn new(endpoint: &str, node: NodeId) -> anyhow::Result<Self> {
         let exporter = opentelemetry_otlp::SpanExporter::builder().with_tonic().with_endpoint(endpoint).build()?;
         let resource = Resource::builder().with_service_name("mks").with_attributes([
@@ -105,7 +105,7 @@ impl Tracer {
         Ok(Self(Arc::new((provider.tracer("mks"), provider))))
     }
 
-    /// The span of a client's request, if the client asks for one.
+    /// Starts the span of a client's request, if the request has a sampled `traceparent` header.
     pub(crate) fn request(&self, name: impl FnOnce() -> String, headers: &HeaderMap) -> Option<Span> {
         let text = |name| headers.get(name)?.to_str().ok();
         let parent = Parent::with_state(text(TRACEPARENT)?, text(TRACESTATE).unwrap_or_default())?;
@@ -123,7 +123,7 @@ impl Tracer {
     }
 }
 
-/// An exporter whose failures reach the node's log.
+/// An exporter that logs its failures.
 #[derive(Debug)]
 struct Logged(opentelemetry_otlp::SpanExporter);
 

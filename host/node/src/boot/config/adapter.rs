@@ -1,4 +1,4 @@
-//! `storage.adapter`: one adapter by its name, or a list of them, each with options and secrets of its own.
+//! Parses and validates `storage.adapter`: one adapter name, or a list of adapters with their own options and secrets.
 
 use super::Storage;
 use super::complaint::Complaint;
@@ -9,26 +9,26 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Adapters that may stand in one list.
+/// The most adapters in one chain.
 const CHAIN_MAX: usize = 8;
 
 /// A storage adapter.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Adapter {
-    /// The built-in one for fjall.
+    /// The built-in adapter that selects fjall.
     Fjall,
-    /// The built-in one for RocksDB; not in every binary.
+    /// The built-in adapter that selects RocksDB. It needs the cargo feature `rocksdb`.
     Rocksdb,
-    /// No disk at all: for tests and caches. No component names this engine.
+    /// The in-memory engine, for tests and caches. It has no adapter component.
     Memory,
-    /// The built-in one that makes values smaller.
+    /// The built-in adapter that compresses values.
     Compress,
-    /// The built-in one that hides them.
+    /// The built-in adapter that encrypts values.
     Encrypt,
-    /// No adapter but an engine, which is a component itself.
+    /// The built-in Bitcask engine, which is itself a plugin and needs no adapter.
     Bitcask,
-    /// A component file.
+    /// The path of a plugin component.
     Component(PathBuf),
 }
 
@@ -43,7 +43,7 @@ impl TryFrom<String> for Adapter {
             "compress" => Ok(Self::Compress),
             "encrypt" => Ok(Self::Encrypt),
             "bitcask" => Ok(Self::Bitcask),
-            // On the command line a list is written with commas.
+            // A text with a comma is a list from the command line, not a path.
             path if (path.contains('/') || path.ends_with(".wasm")) && !path.contains(',') => {
                 Ok(Self::Component(path.into()))
             }
@@ -69,14 +69,14 @@ impl fmt::Display for Adapter {
     }
 }
 
-/// One adapter of a list: its name alone, or `{ name = "encrypt", secrets = { key = "storage.key" } }`.
+/// One adapter of a chain: a name, or a table such as `{ name = "encrypt", secrets = { key = "storage.key" } }`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Which one.
     pub adapter: Adapter,
-    /// Handed to it as they are.
+    /// Passed to the adapter unchanged.
     pub options: BTreeMap<String, String>,
-    /// Files of 32 bytes as hex or base64, which nobody else may read; their contents are handed to it.
+    /// Key files whose contents are passed to the adapter. Each holds 32 bytes as hex or base64, and must not be
+    /// world-readable.
     pub secrets: BTreeMap<String, PathBuf>,
 }
 
@@ -86,7 +86,7 @@ impl From<Adapter> for Link {
     }
 }
 
-/// The adapters between the node and its engine, the one nearest to the node first; the last one names the engine.
+/// The adapters between the node and its engine, starting at the node. The last one selects the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdapterChain(pub Vec<Link>);
 
@@ -170,7 +170,7 @@ const CHAIN: &[&str] = &["storage.adapter"];
 const EARLIER: &[&str] = &["storage.previous_adapters"];
 const SHADOW: &[&str] = &["storage.shadow"];
 
-/// What is wrong with the adapters, as far as that shows without asking them.
+/// Validates the adapter settings, as far as that is possible without loading the adapters.
 pub(super) fn complaints(storage: &Storage) -> Vec<Complaint> {
     let mut out = Vec::new();
     let links = &storage.adapter.0;

@@ -1,11 +1,11 @@
-//! Addresses as people type them: what is clear is accepted, and for the rest a reason says what to write.
+//! Parses and validates the addresses in the configuration. An error suggests what to write instead.
 
 use mks_proto::address::{Address, Host, parse};
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 
-/// Checks an address that is dialled later; whether the host exists shows then.
+/// Checks the syntax of a `host:port` address. The host is resolved only when a connection is made.
 pub(super) fn host_port(address: &str) -> Result<(), String> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     if let Some((host, 1..)) = parts {
@@ -21,7 +21,7 @@ pub(super) fn host_port(address: &str) -> Result<(), String> {
     })
 }
 
-/// Reads where a node listens: an IP address and a port. `localhost` is 127.0.0.1.
+/// Deserializes a listen address: an IP address and a port. `localhost` means 127.0.0.1.
 pub(super) fn listen<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
     struct Socket;
 

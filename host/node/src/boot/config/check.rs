@@ -1,4 +1,4 @@
-//! Settings that are fine each and wrong together, or out of any sensible range.
+//! Validates the ranges of settings, and the combinations of settings.
 
 use super::address::host_port;
 use super::complaint::{Complaint, in_range};
@@ -8,18 +8,18 @@ use mks_logic::cluster::ring::PARTITION_BITS_MAX;
 use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
 
-/// Fjall's keys end at 64 KiB, and escaping can double the partition key.
+/// fjall limits keys to 64 KiB, and escaping can double the size of the partition key.
 const KEY_BYTES_CEILING: usize = 16 << 10;
-/// One gRPC message carries a whole batch; beyond this a node would stall on a single one.
+/// One gRPC message carries a whole batch. A larger message would stall a node.
 const BATCH_BYTES_CEILING: usize = 1 << 30;
-/// With less an engine spends its time on flushing and reading again.
+/// With less memory, an engine spends its time flushing and rereading.
 const STORAGE_BYTES_FLOOR: u64 = 1 << 20;
-/// On a disk that is full to the last byte an engine can't tidy up, nor the epoch log go on. fjall keeps what it needs
-/// by itself; this does for the others.
+/// On a completely full disk, an engine can't compact and the epoch log can't write. fjall reserves the space that it
+/// needs itself; this minimum is for the other engines.
 const RESERVE_BYTES_FLOOR: u64 = 256 << 20;
 
 impl Config {
-    /// All complaints, in the order of the file's sections.
+    /// All validation errors, in the order of the file's sections.
     pub(super) fn complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
         self.check_node(&mut out);
@@ -164,7 +164,7 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     let all = u64::MAX;
     in_range(out, &["limits.key_bytes_max"], limits.key_bytes_max as u64, 1, KEY_BYTES_CEILING as u64);
     in_range(out, &["limits.value_bytes_max"], limits.value_bytes_max as u64, 1, VALUE_BYTES_MAX as u64);
-    // In a session the batch counts as well.
+    // Stay well below `ITEMS_MAX`, because in a session stream the batch itself counts as an item too.
     in_range(out, &["limits.batch_items_max"], limits.batch_items_max as u64, 1, ITEMS_MAX as u64 / 2);
     in_range(out, &["limits.batch_bytes_max"], limits.batch_bytes_max as u64, 1, BATCH_BYTES_CEILING as u64);
     in_range(out, &["limits.operations_max"], limits.operations_max as u64, 1, 1 << 24);
@@ -215,7 +215,7 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     }
 }
 
-/// Comparisons with other owners.
+/// Validates the limits of anti-entropy and scrub.
 fn check_sync(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.sync_period_ms"], limits.sync_period_ms, 100, 30 * 86_400_000);
     in_range(out, &["limits.sync_sessions_max"], limits.sync_sessions_max as u64, 1, 256);

@@ -1,6 +1,6 @@
 //! The result of a failed check of the configuration, and the check of a numeric range.
 
-/// A complaint: the settings that it is about (the first one says where to look), and what to do.
+/// A validation error: the settings involved, and a message that follows the name of the first one.
 pub(super) type Complaint = (&'static [&'static str], String);
 
 pub(super) fn in_range(out: &mut Vec<Complaint>, fields: &'static [&'static str], value: u64, min: u64, max: u64) {

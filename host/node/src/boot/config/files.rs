@@ -1,4 +1,4 @@
-//! Files and directories that a configuration names. They are looked at as a start would do it, and nothing is made.
+//! Checks the files and directories that a configuration names, as a start would, but without creating anything.
 
 use super::Config;
 use super::adapter::Link;
@@ -11,10 +11,10 @@ const KEY: &[&str] = &["cluster.key_file", "cluster.key"];
 const DATA_DIR: &[&str] = &["node.data_dir"];
 
 impl Config {
-    /// Why this node's data directory can't be there.
+    /// Checks that the data directory exists or can be created.
     ///
     /// # Errors
-    /// When a file, or a link to a disk that is not mounted, is in its path.
+    /// If its path contains a file, or a dangling link such as one to a disk that is not mounted.
     pub fn check_data_dir(&self) -> anyhow::Result<()> {
         let path = &self.node.data_dir;
         match data_dir_problem(path) {
@@ -23,7 +23,7 @@ impl Config {
         }
     }
 
-    /// What would keep a start from reading its keys, or from using its data directory.
+    /// The problems that would keep a start from reading its keys or using its data directory.
     pub(super) fn file_complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
         if let Some(why) = data_dir_problem(&self.node.data_dir) {
@@ -57,7 +57,7 @@ impl Config {
     }
 }
 
-/// Why no directory can be at `path`. `None` where there is one, or where one can be made as far as can be seen.
+/// Why `path` can't be a directory. `None` if it is one, or if nothing in the path prevents its creation.
 fn data_dir_problem(path: &Path) -> Option<String> {
     for part in path.ancestors().filter(|part| !part.as_os_str().is_empty()) {
         if let Ok(found) = fs::metadata(part) {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_reads_the_keys_and_makes_nothing() {
+    fn a_check_reads_the_keys_and_creates_no_files() {
         let home = tempfile::tempdir().unwrap();
         let key = home.path().join("cluster.key");
         let flag = |field: &str, value: String| Flag { name: format!("--{field}"), field: field.into(), value };

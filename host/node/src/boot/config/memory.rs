@@ -1,14 +1,14 @@
-//! `node.memory_bytes_max`, and the settings that it lowers.
+//! Validates `node.memory_bytes_max`, and lowers other settings to fit it.
 
 use super::Config;
 use super::complaint::Complaint;
 use crate::os::memory::{Budget, LIMIT_BYTES_MIN, Machine};
 
-/// A batch is in memory several times on its way through a node, beside all else.
+/// The memory limit must hold this many of the largest batches, because a node has several copies of a batch in memory.
 const BATCHES_IN_LIMIT: u64 = 16;
 
 impl Config {
-    /// The memory of each part of a node with these settings, on this machine.
+    /// The memory budget of a node with these settings on this machine.
     #[must_use]
     pub fn memory_budget(&self) -> Budget {
         let machine = Machine::here();
@@ -19,7 +19,7 @@ impl Config {
         }
     }
 
-    /// The settings that a node runs with on this machine: the engine and the queues are lowered to its budget.
+    /// These settings, with the memory of the engine and the queues lowered to the budget on this machine.
     #[must_use]
     pub fn fitted(self) -> Self {
         let budget = self.memory_budget();

@@ -1,7 +1,9 @@
-//! What an operator may set: one TOML file, then environment variables, then flags; the later one wins.
+//! The node's configuration. It comes from a TOML file, environment variables and flags; each overrides those before
+//! it.
 //!
-//! A setting that is unknown, of the wrong type or at odds with another refuses to start, with file, line and reason:
-//! a typo must never become a default. `docs/mks.example.toml` shows every setting; a test keeps it complete.
+//! The node refuses to start if a setting is unknown, has the wrong type or conflicts with another. The error names the
+//! file, line and reason, so a typo never silently selects a default. `docs/mks.example.toml` shows every setting, and
+//! a test keeps it complete.
 
 mod complaint;
 mod address;
@@ -32,32 +34,32 @@ use std::path::PathBuf;
 /// The example file that documents every setting, as `mks config example` prints it.
 pub const EXAMPLE: &str = include_str!("../../../../../docs/mks.example.toml");
 
-/// Everything one node is told at its start. [`Config::load`] is the way to get one that is checked.
+/// All settings of a node. [`Config::load`] returns a validated one.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// This node.
+    /// The node's identity, data directory and resources.
     pub node: Node,
-    /// Where it listens, and how others find it.
+    /// The addresses that the node listens on and advertises.
     pub listen: Listen,
-    /// The cluster it belongs to.
+    /// How the node creates or joins a cluster.
     pub cluster: Cluster,
-    /// Its certificates.
+    /// TLS certificates.
     pub tls: Tls,
-    /// Whom it serves.
+    /// Authentication and access control.
     pub security: Policy,
-    /// Its audit log.
+    /// The audit log.
     pub audit: Audit,
-    /// Its storage engine.
+    /// The storage engine and its adapters.
     pub storage: Storage,
-    /// Its bounds.
+    /// Size limits, timeouts and rates.
     #[serde(with = "LimitFields")]
     pub limits: Limits,
-    /// How it watches the others.
+    /// The timing of failure detection.
     pub gossip: GossipSettings,
-    /// What it writes about itself.
+    /// Log level and format.
     pub log: Log,
-    /// Figures for Prometheus.
+    /// The Prometheus endpoint.
     pub metrics: Metrics,
     /// Distributed tracing.
     pub traces: Traces,
@@ -75,23 +77,26 @@ impl Config {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Unique in the cluster, from 1 up; belongs to the data directory for ever. Zero stands for "not set".
+    /// The node's id: 1 or higher, unique in the cluster, and permanently tied to the data directory. Zero means "not
+    /// set".
     pub id: NodeId,
-    /// Everything that the node keeps lies here. Empty stands for "not set".
+    /// The directory for everything that the node stores. Empty means "not set".
     pub data_dir: PathBuf,
-    /// Failure domain: owners of one partition lie in different zones where zones allow. Empty: a zone of its own.
+    /// The failure domain. The owners of a partition are in different zones if possible. If empty, the node is its own
+    /// zone.
     pub zone: String,
-    /// Share of the data relative to other nodes; 100 is usual.
+    /// The node's share of the data, relative to other nodes. The default is 100.
     pub weight: u32,
     /// Threads that serve requests. One is fastest where several nodes share few cores (docs/design/architecture.md,
     /// Threads).
     pub workers: usize,
-    /// Limit of the resident memory of the process, bytes. Zero: that of its container. See [`crate::os::memory`].
+    /// The limit of the process's resident memory. Zero derives it from the container's limit. See
+    /// [`crate::os::memory`].
     #[serde(deserialize_with = "size::setting")]
     pub memory_bytes_max: u64,
-    /// How long the node serves on after SIGTERM while it is no longer ready, milliseconds.
+    /// How long the node keeps serving after SIGTERM, while it reports that it is not ready.
     pub drain_ms: u64,
-    /// Added to the wall clock, milliseconds. For tests of skewed clocks only.
+    /// Added to the wall clock. Only for tests of clock skew.
     pub test_clock_offset_ms: i64,
 }
 
@@ -123,15 +128,15 @@ pub struct Listen {
     /// HTTP: `/get`, `/set`, `/v1`, `/ui`, `/health`, `/ready`, `/metrics`.
     #[serde(deserialize_with = "address::listen")]
     pub http: SocketAddr,
-    /// Host name or IP under which others reach all three, with the ports above.
+    /// The host name or IP address at which others reach the client, peer and HTTP ports.
     pub advertise: Option<String>,
-    /// `host:port` for `client` alone; wins over `advertise`.
+    /// The advertised `host:port` of `client`. Overrides `advertise`.
     pub advertise_client: Option<String>,
-    /// `host:port` for `peer` alone; wins over `advertise`.
+    /// The advertised `host:port` of `peer`. Overrides `advertise`.
     pub advertise_peer: Option<String>,
-    /// `host:port` for `http` alone; wins over `advertise`.
+    /// The advertised `host:port` of `http`. Overrides `advertise`.
     pub advertise_http: Option<String>,
-    /// Origins whose web pages may write through HTTP, beside pages of this node's own address.
+    /// Origins whose web pages may write through HTTP, in addition to this node's own origin.
     pub http_origins: Vec<String>,
 }
 
@@ -152,12 +157,12 @@ impl Default for Listen {
 }
 
 impl Listen {
-    /// What the roster says of this node, given where its sockets are bound (port 0 in the config becomes a real one).
+    /// The addresses that this node advertises. It takes the bound addresses, because a configured port may be 0.
     #[must_use]
     pub fn advertised(&self, client: SocketAddr, peer: SocketAddr, http: SocketAddr) -> Addresses {
         let name = |special: &Option<String>, bound: SocketAddr| match (special, &self.advertise) {
             (Some(address), _) => address.clone(),
-            // An IPv6 host needs brackets beside a port.
+            // An IPv6 address needs brackets before a port.
             (None, Some(host)) if host.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{host}]:{}", bound.port()),
             (None, Some(host)) => format!("{host}:{}", bound.port()),
             (None, None) => bound.to_string(),
@@ -174,31 +179,32 @@ impl Listen {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// File with the key that seals gossip and peer streams: see [`Config::cluster_key`].
+    /// The file with the cluster key, which authenticates gossip and peer connections. See [`Config::cluster_key`].
     pub key_file: Option<PathBuf>,
-    /// The key itself, 32 bytes as 64 hex digits or as base64. Better kept in a file.
+    /// The cluster key itself: 32 bytes, as 64 hex digits or base64. Prefer `key_file`.
     pub key: Option<ClusterKey>,
-    /// A second key that the node accepts and never signs with, while the key is rotated.
+    /// The file with a second cluster key, for key rotation. The node accepts this key, but never signs with it.
     pub second_key_file: Option<PathBuf>,
-    /// Found a new cluster if the data directory is empty. On exactly one node.
+    /// Create a new cluster if the data directory is empty. Set this on exactly one node.
     pub bootstrap: bool,
-    /// The node with this number acts as if it had `bootstrap`, so all nodes can share their settings. Zero: none.
+    /// The node with this id acts as if `bootstrap` were set, so that all nodes can share one file. Zero means none.
     pub bootstrap_node: NodeId,
-    /// Peer addresses (`host:port`) of some members; any one that answers will do. Beside `bootstrap`: who is asked
-    /// first whether there is a cluster already, as this node may have lost its disk.
+    /// Peer addresses (`host:port`) of some members; one reachable member is enough. With `bootstrap`, the node first
+    /// checks that none of them has a cluster, as it may have lost its disk.
     pub join: Vec<String>,
-    /// Nodes that must have joined before the ring is made. Counts on the node that founds the cluster.
+    /// The number of nodes that must join before the ring is formed. Only the bootstrap node's value applies.
     #[serde(rename = "initial_nodes", alias = "expect")]
     pub expect: u32,
-    /// The cluster has 2^bits partitions, for ever. Counts on the node that founds the cluster.
+    /// The cluster has 2^`partition_bits` partitions, which can't be changed later. Only the bootstrap node's value
+    /// applies.
     pub partition_bits: u8,
-    /// Time between two epochs, seconds.
+    /// The time after which the epoch advances, if no change has advanced it.
     pub epoch_period_s: u64,
-    /// What becomes of a node that joins a cluster that has formed. Counts on the node that leads the epoch log.
+    /// How a node that joins a formed cluster gets its data. The value on the leader of the epoch log applies.
     pub join_policy: JoinPolicy,
     /// The command that warnings suggest for a node that is down. `{node}` stands for its number.
     pub start_command: String,
-    /// The command that warnings suggest in place of those for a node's machine. Empty: none.
+    /// The command that warnings suggest instead of commands to run on a node's machine. Empty means none.
     pub inspect_command: String,
 }
 
@@ -206,10 +212,10 @@ pub struct Cluster {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinPolicy {
-    /// It owns nothing until an operator accepts it (`mks node accept`), or lets it take a dead node's place.
+    /// The node owns nothing until an operator accepts it (`mks node accept`) or replaces a dead node with it.
     #[default]
     Accept,
-    /// It gets its share at once.
+    /// The node gets its share of the partitions immediately.
     Auto,
 }
 
@@ -232,25 +238,25 @@ impl Default for Cluster {
     }
 }
 
-/// `[storage]`. Durability is not here: it belongs to the keyspace.
+/// `[storage]`. Durability is a setting of each keyspace.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// The components in front of the engine. Another engine than before, or another form of values: the next start
+    /// The storage adapters in front of the engine. If the engine or the encoding of values changes, the next start
     /// copies the store.
     pub adapter: AdapterChain,
-    /// Adapters that wrote what is there and are no part of the chain any more: what the copy reads with.
+    /// Adapters that wrote the existing data and are no longer in the chain. The copy needs them to read that data.
     #[serde(rename = "previous_adapters", alias = "earlier")]
     pub earlier: Vec<Link>,
-    /// Names a second engine that takes the same batches, and is compared: how to try one. Nobody reads from it.
+    /// A second engine on trial. It gets the same write batches and is compared with the store, but serves no reads.
     pub shadow: Option<Link>,
-    /// What the engine may use for its block cache and write buffers together, bytes. The adapter divides it.
+    /// The memory for the engine's block cache and write buffers together. The adapter divides it.
     #[serde(deserialize_with = "size::setting")]
     pub memory_bytes: u64,
-    /// Free space that must stay on the disk, bytes. Below it writes are refused, reads go on. fjall may keep more.
+    /// The disk space that must stay free. Below it, writes are rejected and reads still work. fjall may reserve more.
     #[serde(deserialize_with = "size::setting")]
     pub reserve_bytes: u64,
-    /// Handed to the last adapter of the chain as they are; which ones exist is its business.
+    /// Passed unchanged to the last adapter of the chain, which defines the valid options.
     pub options: BTreeMap<String, String>,
 }
 
@@ -271,7 +277,6 @@ impl Default for Storage {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// The form of log lines.
     pub format: LogFormat,
     /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,mks=debug`.
     pub level: String,
@@ -283,15 +288,15 @@ impl Default for Log {
     }
 }
 
-/// The form of log lines.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// One line of text each.
+    /// Human-readable text.
     #[default]
     #[serde(alias = "people")]
     Text,
-    /// One JSON object each.
+    /// One JSON object per line.
     Json,
 }
 
@@ -313,11 +318,11 @@ impl Default for Metrics {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Traces {
-    /// URL of an OpenTelemetry collector, for OTLP over gRPC. `None`: nothing is traced.
+    /// The URL of an OpenTelemetry collector, for OTLP over gRPC. `None` turns tracing off.
     pub endpoint: Option<String>,
 }
 
-/// `[limits]`: the fields of [`Limits`], which itself knows nothing of files. The compiler keeps the two equal.
+/// `[limits]`: a serde remote definition of [`Limits`]. The compiler checks that both have the same fields.
 #[derive(Deserialize)]
 #[serde(remote = "Limits", default = "Limits::default", deny_unknown_fields)]
 struct LimitFields {

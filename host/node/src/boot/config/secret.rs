@@ -1,5 +1,5 @@
-//! The cluster key: 32 bytes that every member has and nobody else. Secrets of storage adapters lie in files like its
-//! own.
+//! Reads and creates the cluster key, a 32-byte secret that all members share. The secrets of storage adapters use the
+//! same file format.
 
 use super::Config;
 use base64::Engine as _;
@@ -12,12 +12,12 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// Longest key file that is read: 64 hex digits and some white space are far less.
+/// The most bytes that are read from a key file. A valid one has at most 64 characters and some white space.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
-/// Where a node that founds a cluster puts the key that it makes up.
+/// The file in the data directory in which a bootstrap node stores the key that it generates.
 const OWN_KEY_FILE: &str = "cluster.key";
 
-/// The key that seals gossip and opens peer streams. It is never printed.
+/// The secret that authenticates gossip and peer connections. It is never printed.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ClusterKey([u8; 32]);
@@ -28,37 +28,33 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Why there is no key.
+/// Why a key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// Neither in the config nor in the data directory.
+    /// Neither the configuration nor the data directory has a key.
     #[error(
         "no cluster key. Set cluster.key_file to a copy of the key file of the cluster; for a new cluster, create one \
          with `mks keygen FILE`"
     )]
     Missing,
-    /// Others could read it.
+    /// Users other than the owner and the group have access to the file.
     #[error("other users can read the key file {} (mode {mode:03o}); {}", .path.display(), remedy_for_open_key(.path))]
     Open {
-        /// Which file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// Not 32 bytes in a form we know. The text itself is not repeated: it may be a secret.
+    /// The file does not hold 32 bytes as hex or base64. The error omits the content, which may be a secret.
     #[error("the key file {} contains {problem}", .path.display())]
     Malformed {
-        /// Which file.
         path: PathBuf,
-        /// What it holds instead.
+        /// A description of the content.
         problem: String,
     },
-    /// The file system said no.
+    /// The file could not be read or created.
     #[error("can't read the key file {}: {}", .path.display(), explain_unreadable(.error))]
     Io {
-        /// Which file.
         path: PathBuf,
-        /// Why.
         error: io::Error,
     },
 }
@@ -67,7 +63,7 @@ impl ClusterKey {
     /// A new random key.
     ///
     /// # Errors
-    /// When the operating system gives no random bytes.
+    /// If the operating system returns no random bytes.
     pub fn random() -> io::Result<Self> {
         use rand::TryRng as _;
         let mut bytes = [0; 32];
@@ -75,16 +71,15 @@ impl ClusterKey {
         Ok(Self(bytes))
     }
 
-    /// The 32 bytes.
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// Reads its file: see [`read_key`].
+    /// Reads the cluster key from a file with [`read_key`].
     ///
     /// # Errors
-    /// As of [`read_key`].
+    /// Those of [`read_key`].
     pub fn read(path: &Path) -> Result<Self, KeyError> {
         read_key(path).map(Self)
     }
@@ -109,10 +104,10 @@ impl TryFrom<String> for ClusterKey {
     }
 }
 
-/// Reads a key file: 64 hex digits or base64, white space around it.
+/// Reads a key file: 64 hex digits or base64, optionally surrounded by white space.
 ///
 /// # Errors
-/// Also when users other than its owner and its group have access to the file.
+/// If the file is unreadable or malformed, or if users other than its owner and its group have access to it.
 pub fn read_key(path: &Path) -> Result<[u8; 32], KeyError> {
     let io = |error| KeyError::Io { path: path.to_owned(), error };
     let file = std::fs::File::open(path).map_err(io)?;
@@ -134,7 +129,7 @@ fn parse(text: &str) -> Result<[u8; 32], String> {
     bytes.try_into().map_err(|_| format!("{length} bytes; a key is 32 bytes"))
 }
 
-/// Hex of a whole key. Other lengths are left to base64, which may mean them.
+/// Decodes exactly 64 hex digits. Text of another length may be valid base64.
 fn unhex(text: &str) -> Option<Vec<u8>> {
     if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -143,12 +138,14 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 }
 
 impl Config {
-    /// The key of this node's cluster: `cluster.key`, else `cluster.key_file`, else the one that this node made when
-    /// it founded the cluster. A founder without any makes one, in a file of its data directory (which must exist),
-    /// for the operator to copy to the other nodes.
+    /// The cluster key: `cluster.key`, else `cluster.key_file`, else the key that this node generated when it created
+    /// the cluster.
+    ///
+    /// A bootstrap node without a key generates one in its data directory, which must exist. The operator copies that
+    /// file to the other nodes.
     ///
     /// # Errors
-    /// [`KeyError`] says what to do.
+    /// [`KeyError`], whose message includes the remedy.
     pub fn cluster_key(&self) -> Result<ClusterKey, KeyError> {
         if let Some(key) = self.existing_key()? {
             return Ok(key);
@@ -165,7 +162,7 @@ impl Config {
         self.cluster.second_key_file.as_deref().map(read_key).transpose()
     }
 
-    /// The key as far as there is one; `None` for a founder that makes it at its first start.
+    /// The cluster key, if one exists. `None` for a bootstrap node that generates it at its first start.
     pub(super) fn existing_key(&self) -> Result<Option<ClusterKey>, KeyError> {
         if let Some(key) = &self.cluster.key {
             return Ok(Some(key.clone()));
@@ -209,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_length_is_refused_without_repeating_it() {
+    fn a_malformed_key_is_rejected_without_printing_it() {
         for (text, piece) in [("00ff", "3 bytes"), ("not a key!", "something other"), ("", "0 bytes")] {
             let error = ClusterKey::try_from(text.to_owned()).unwrap_err();
             assert!(error.contains(piece), "{text:?}: {error}");
@@ -218,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_that_others_can_read_is_refused_with_the_command_that_helps() {
+    fn a_key_file_that_others_can_access_is_rejected_with_a_chmod_hint() {
         for mode in [0o644, 0o604, 0o602, 0o601] {
             let (_dir, path) = file(HEX, mode);
             let error = ClusterKey::read(&path).unwrap_err().to_string();
@@ -243,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_makes_a_key_once_and_a_joiner_needs_one() {
+    fn a_bootstrap_node_generates_a_key_once_and_a_joining_node_needs_one() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
         config.node.data_dir = dir.path().to_owned();

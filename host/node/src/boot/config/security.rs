@@ -1,4 +1,4 @@
-//! Checks of `[tls]`, `[security]` and `[audit]`.
+//! Validates the sections `[tls]`, `[security]` and `[audit]`.
 
 use super::Config;
 use super::complaint::{Complaint, in_range};

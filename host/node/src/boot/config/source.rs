@@ -1,4 +1,4 @@
-//! Where settings come from, layer over layer, and who is to blame for each.
+//! Merges the configuration from file, environment and flags, and tracks the origin of each setting for error messages.
 
 use super::Config;
 use super::complaint::Complaint;
@@ -7,10 +7,10 @@ use std::fmt;
 use std::path::PathBuf;
 use toml::de::{DeTable, DeValue};
 
-/// Environment variables that set something start with this and contain `__`: `MKS_NODE__ID`.
+/// Environment variables that are settings start with this prefix and contain `__`, as in `MKS_NODE__ID`.
 const ENV_PREFIX: &str = "MKS_";
 
-/// Settings that had another name in an earlier release. The earlier name still works: it comes first here.
+/// Renamed settings, as pairs of the old and the current name. The old name still works.
 pub const RENAMED: [(&str, &str); 5] = [
     ("cluster.expect", "cluster.initial_nodes"),
     ("storage.earlier", "storage.previous_adapters"),
@@ -19,7 +19,7 @@ pub const RENAMED: [(&str, &str); 5] = [
     ("limits.seals", "limits.tombstone_gc"),
 ];
 
-/// The layers of a configuration, lowest first.
+/// The sources of a configuration, from the lowest to the highest precedence.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The TOML file, if there is one.
@@ -30,30 +30,31 @@ pub struct Sources {
     pub flags: Vec<Flag>,
 }
 
-/// One flag that sets something.
+/// A command-line flag that overrides a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flag {
-    /// As the operator typed it: `--data-dir`.
+    /// The flag as the operator typed it, such as `--data-dir`.
     pub name: String,
-    /// What it sets: `node.data_dir`.
+    /// The setting, such as `node.data_dir`.
     pub field: String,
-    /// To what. A list is written with commas.
+    /// The value as text. The items of a list are separated by commas.
     pub value: String,
 }
 
-/// Why a node does not start. One problem per line.
+/// An invalid configuration. It is displayed with one problem per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// At least one.
+    /// Never empty.
     pub problems: Vec<Problem>,
 }
 
-/// One wrong setting.
+/// One invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// `mks.toml:12`, `environment variable MKS_NODE__ID`, `--id`, or empty where nobody set it.
+    /// Where the setting came from: `mks.toml:12`, `environment variable MKS_NODE__ID` or `--id`. Empty if it was not
+    /// set.
     pub origin: String,
-    /// What is wrong with what.
+    /// The name of the setting and what is wrong with it.
     pub reason: String,
 }
 
@@ -80,18 +81,18 @@ impl ConfigError {
 }
 
 impl Config {
-    /// Reads all layers and checks the result.
+    /// Merges all sources and validates the result.
     ///
     /// # Errors
-    /// Every wrong setting with its origin: unknown, of the wrong type, out of range, or at odds with another.
+    /// Every invalid setting with its origin: unknown, of the wrong type, out of range, or in conflict with another.
     pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
         Self::read(sources, |_| Vec::new())
     }
 
-    /// Does what [`Self::load`] does, and also reads the keys and looks at the data directory. Makes nothing.
+    /// Like [`Self::load`], but also reads the keys and checks the data directory. It creates no files.
     ///
     /// # Errors
-    /// As of [`Self::load`], and what would end a start before it has opened the store.
+    /// Those of [`Self::load`], and the errors that would end a start before it opens the store.
     pub fn check(sources: &Sources) -> Result<Self, ConfigError> {
         Self::read(sources, Self::file_complaints)
     }
@@ -115,17 +116,17 @@ impl Config {
             }
             layers.finish(look)
         };
-        // A variable that was ignored may be the reason why something is missing.
+        // A misspelled variable may be the reason why a setting is missing.
         read().map_err(|mut error: ConfigError| {
             error.problems.extend(sources.ignored());
             error
         })
     }
 
-    /// What a file with this `text` says, checked as [`Self::load`] does; errors call it `name`.
+    /// Parses and validates the text of a configuration file. Errors use `name` as the file name.
     ///
     /// # Errors
-    /// As of [`Self::load`].
+    /// Those of [`Self::load`].
     pub fn of_text(name: &str, text: &str) -> Result<Self, ConfigError> {
         let mut layers = Layers::default();
         layers.add_file(name, text)?;
@@ -134,7 +135,7 @@ impl Config {
 }
 
 impl Sources {
-    /// Environment variables that set nothing, although one more underscore would make settings of them.
+    /// Reports environment variables that have no effect, but would be settings with one more underscore.
     #[must_use]
     pub fn ignored(&self) -> Vec<Problem> {
         let is_set = |name: &str| self.environment.iter().any(|(other, _)| other == name);
@@ -155,30 +156,32 @@ impl Sources {
     }
 }
 
-/// Today's name of a setting.
+/// The current name of a setting that may have been renamed.
 fn present_name(field: &str) -> &str {
     RENAMED.iter().find(|(earlier, _)| *earlier == field).map_or(field, |(_, present)| present)
 }
 
-/// Whether there is a setting of this name. It is given a value that has no setting's type, so only the name decides.
+/// Whether `field` is the name of a setting. It deserializes a dummy value, and checks only for an "unknown field"
+/// error.
 fn is_setting(field: &str) -> bool {
     let mut table = toml::Table::new();
     insert(&mut table, field, toml::Value::Table(toml::Table::new()))
         && table.try_into::<Config>().err().is_none_or(|error| !error.message().starts_with("unknown field"))
 }
 
-/// `MKS_NODE__ID` sets `node.id`. Names without `__` are no settings: `MKS_ADDR`, or what Kubernetes injects.
+/// The setting that an environment variable sets: `node.id` for `MKS_NODE__ID`. Names without `__` are not settings,
+/// such as `MKS_ADDR` or the variables that Kubernetes injects.
 fn field_of_variable(name: &str) -> Option<String> {
     let rest = name.strip_prefix(ENV_PREFIX)?;
     rest.contains("__").then(|| rest.to_lowercase().replace("__", "."))
 }
 
-/// The layers so far: the merged table is always one that deserializes.
+/// The sources merged so far. The merged table always deserializes to `config`.
 #[derive(Default)]
 struct Layers {
     table: toml::Table,
     config: Config,
-    /// Who set a field last.
+    /// The source that last set each setting.
     origins: BTreeMap<String, String>,
 }
 
@@ -207,8 +210,8 @@ impl Layers {
         Ok(())
     }
 
-    /// Sets one field from text. What type the text has only the field knows, so the readings are tried in turn:
-    /// as TOML, as a string, as a list with commas. The first error is the one that is told.
+    /// Sets one setting from text. Its type is unknown here, so the text is tried as TOML, as a string, and as a
+    /// comma-separated list. If all fail, the first error is reported.
     fn set(&mut self, origin: &str, field: &str, text: &str) -> Result<(), ConfigError> {
         let field = present_name(field);
         let mut first_error: Option<toml::de::Error> = None;
@@ -230,12 +233,12 @@ impl Layers {
             }
         }
         let reason = first_error.map_or_else(String::new, |error| one_line(error.message()));
-        // It may be the cluster's key, under a wrong name or a digit too long.
+        // Don't print the value: it may be the cluster key, under a misspelled name or with a typo.
         let shown = if field.starts_with("cluster.") { String::new() } else { format!(" = {text:?}") };
         Err(ConfigError::one(origin, format!("{field}{shown}: {reason}")))
     }
 
-    /// The checked configuration. `look` may find more to complain about where it is sound in itself.
+    /// Validates the merged configuration. `extra_checks` runs only if the basic checks pass.
     fn finish(self, look: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
         let mut complaints = self.config.complaints();
         if complaints.is_empty() {
@@ -254,7 +257,7 @@ impl Layers {
 
 fn readings(text: &str) -> Vec<toml::Value> {
     let mut out = Vec::with_capacity(3);
-    // One value and nothing after it: a newline in the text must not smuggle in a second setting.
+    // Accept exactly one value, so that a newline in the text can't inject a second setting.
     if let Ok(mut table) = toml::from_str::<toml::Table>(&format!("value = {text}"))
         && table.len() == 1
         && let Some(value) = table.remove("value")
@@ -273,7 +276,8 @@ fn take(table: &mut toml::Table, path: &str) -> Option<toml::Value> {
     table.get_mut(section)?.as_table_mut()?.remove(field)
 }
 
-/// Puts `value` at a dotted path; false when a step of the path is no table, or the path is only one step.
+/// Inserts `value` at a dotted path. Returns false if the path has no dot, or leads through a value that is not a
+/// table.
 fn insert(table: &mut toml::Table, path: &str, value: toml::Value) -> bool {
     let Some((sections, field)) = path.rsplit_once('.') else { return false };
     let mut at = table;

@@ -15,7 +15,7 @@ fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str, &str)]) 
             .map(|(name, field, value)| Flag { name: (*name).into(), field: (*field).into(), value: (*value).into() })
             .collect(),
     });
-    // The directory's name is random; the tests look at the file's.
+    // Strip the random name of the directory, so that the tests can compare the origin.
     result.map_err(|mut error| {
         for problem in &mut error.problems {
             problem.origin = problem.origin.replace(&format!("{}/", dir.path().display()), "");
@@ -34,7 +34,7 @@ fn id_and_data_dir_are_enough() {
 }
 
 #[test]
-fn flags_win_over_the_environment_and_that_over_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let text = "[node]\nid = 1\ndata_dir = \"file\"\nzone = \"file\"\nweight = 10\n";
     let environment =
         [("MKS_NODE__ZONE", "environment"), ("MKS_NODE__WEIGHT", "20"), ("MKS_ADDR", "x"), ("HOME", "/__")];
@@ -65,7 +65,7 @@ fn a_variable_takes_the_type_that_its_field_has() {
     assert!(!config.metrics.enabled);
 }
 
-/// A bad file, and pieces that the one message must contain; the first is where to look.
+/// Invalid files, each with fragments of its one error message. The message must start with the first fragment.
 const BAD_FILES: &[(&str, &[&str])] = &[
     ("[node]\nid = 1\nwieght = 3\n", &["mks.toml:3: ", "unknown field `wieght`", "`weight`"]),
     ("[node]\nid = 1\n\n[nodes]\nid = 2\n", &["mks.toml:4: ", "unknown field `nodes`", "`node`"]),
@@ -165,7 +165,7 @@ fn a_bad_variable_or_flag_is_named() {
 }
 
 #[test]
-fn a_variable_that_lacks_an_underscore_is_pointed_out_where_it_would_set_something() {
+fn a_variable_that_lacks_an_underscore_is_reported() {
     let variables = |names: &[&str]| Sources {
         environment: names.iter().map(|name| ((*name).to_owned(), "1".to_owned())).collect(),
         ..Sources::default()
@@ -176,17 +176,17 @@ fn a_variable_that_lacks_an_underscore_is_pointed_out_where_it_would_set_somethi
         ["environment variable MKS_CLUSTER_KEY_FILE: has no effect; cluster.key_file is set by \
              MKS_CLUSTER__KEY_FILE, with two underscores"]
     );
-    assert_eq!(ignored(&["MKS_NODE_ID", "MKS_NODE__ID"]), [""; 0], "what it means is set");
+    assert_eq!(ignored(&["MKS_NODE_ID", "MKS_NODE__ID"]), [""; 0], "the correctly spelled variable is set too");
     let error = Config::load(&variables(&["MKS_NODE_ID"])).unwrap_err().to_string();
     assert!(error.contains("node.id is missing") && error.contains("MKS_NODE__ID"), "{error}");
 }
 
 #[test]
-fn everything_that_is_missing_is_said_at_once() {
+fn all_missing_settings_are_reported_together() {
     let error = Config::load(&Sources::default()).unwrap_err().to_string();
     assert!(error.contains("node.id is missing") && error.contains("node.data_dir is missing"), "{error}");
     let error = load("[node]\nid = 0\ndata_dir = \"d\"\n", &[], &[]).unwrap_err().to_string();
-    assert!(error.contains("node.id"), "0 is no id: {error}");
+    assert!(error.contains("node.id"), "0 is not a valid id: {error}");
 }
 
 #[test]
@@ -216,14 +216,14 @@ fn each_setting_in_bytes_takes_a_unit() {
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn the_error_for_a_missing_file_names_it() {
     let sources = Sources { file: Some("/nowhere/mks.toml".into()), ..Sources::default() };
     let error = Config::load(&sources).unwrap_err().to_string();
     assert!(error.contains("/nowhere/mks.toml: can't be read"), "{error}");
 }
 
 #[test]
-fn the_roster_says_where_the_sockets_really_are() {
+fn advertised_addresses_use_the_bound_ports() {
     let bound = |port| SocketAddr::from(([0, 0, 0, 0], port));
     let mut listen = Listen { advertise: Some("node-1".into()), ..Listen::default() };
     listen.advertise_http = Some("proxy:80".into());
@@ -236,7 +236,7 @@ fn the_roster_says_where_the_sockets_really_are() {
 }
 
 #[test]
-fn a_setting_is_also_known_by_the_name_of_an_earlier_release() {
+fn a_renamed_setting_still_works_under_its_old_name() {
     let old = format!("{MINIMUM}[cluster]\nexpect = 3\n[limits]\nseals = false\nlingering_max = 5\n");
     let config = load(&old, &[("MKS_LIMITS__LATE_REPLIES_MAX", "7")], &[("--set", "limits.seals", "true")]).unwrap();
     let limits = &config.limits;
@@ -245,7 +245,7 @@ fn a_setting_is_also_known_by_the_name_of_an_earlier_release() {
     assert!(error.contains("mks.toml:5: cluster.initial_nodes"), "{error}");
 }
 
-/// The settings of a section, as serde itself lists them when it meets a stranger.
+/// The settings of a section, taken from serde's error message for an unknown field.
 fn fields(section: &str) -> Vec<String> {
     let error = toml::from_str::<Config>(&format!("[{section}]\nno_such_field = 1\n")).unwrap_err();
     let (_, list) = error.message().split_once("expected ").unwrap();
@@ -281,7 +281,7 @@ fn the_example_documents_every_setting() {
     let table: toml::Table = toml::from_str(&uncommented).unwrap();
     assert_eq!(sections().len(), table.len());
     for section in sections() {
-        // What exists for tests alone is no setting that operators should meet.
+        // The example omits settings that exist only for tests, and the old names of renamed ones.
         let is_earlier = |field: &str| RENAMED.iter().any(|(earlier, _)| *earlier == format!("{section}.{field}"));
         let shown = |field: &String| !field.starts_with("test_") && !is_earlier(field);
         for field in fields(&section).into_iter().filter(shown) {

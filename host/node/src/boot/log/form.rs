@@ -1,4 +1,4 @@
-//! How the lines of the log look.
+//! Formats log lines as text or JSON.
 
 use serde_json::json;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// Where lines of the log itself come from.
+/// The target of the lines that the logger itself writes.
 const TARGET: &str = "mks::boot::log";
 
-/// See [`crate::boot::config::LogFormat`]. Each line begins with its time.
+/// The format of log lines, as set by [`crate::boot::config::LogFormat`]. Each line begins with its timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
     /// `2026-12-24T18:00:00.000000Z  INFO mks::boot: the node is up node=1`
@@ -19,7 +19,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// The line without its time: equal for two lines that say the same.
+    /// The line without its timestamp, which is equal for repetitions of a message.
     pub(super) fn fact(self, line: &[u8]) -> &[u8] {
         let end = match self {
             Self::Text => b' ',
@@ -28,7 +28,7 @@ impl Form {
         line.iter().position(|byte| *byte == end).map_or(line, |at| &line[at..])
     }
 
-    /// A new line.
+    /// Formats a line with the current time.
     pub(super) fn line(self, level: Level, message: &str) -> Vec<u8> {
         let mut time = String::new();
         // Writing to a string can't fail.
@@ -43,7 +43,7 @@ impl Form {
         line.into_bytes()
     }
 
-    /// `line`, and how often it was repeated within `time`.
+    /// Appends to `line` how often it was repeated within `time`.
     pub(super) fn repeated(self, mut line: Vec<u8>, times: u64, time: Duration) -> Vec<u8> {
         let seconds = time.as_secs().max(1);
         while line.last().is_some_and(u8::is_ascii_whitespace) {

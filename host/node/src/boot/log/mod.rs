@@ -1,7 +1,7 @@
-//! The log of a node: lines on stderr that never hold up the node and never end it.
+//! Non-blocking logging to stderr. A blocked or closed stderr never stalls or terminates the node.
 //!
-//! Each thread that logs leaves its line in the queue of a `sink`; one thread writes them. A line that repeats an
-//! earlier one is counted instead of written: see `repeats`.
+//! A thread that logs only appends its line to a queue, and one thread writes the queue (`sink`). A line that repeats
+//! an earlier one is counted instead of written (`repeats`).
 
 mod form;
 mod repeats;
@@ -23,24 +23,24 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
-/// How long the end of the process waits for stderr to take the last lines.
+/// How long the exiting process waits for the last lines to be written to stderr.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
-/// The log of this process. Dropping it writes what is left.
+/// The logger of this process. Dropping it flushes the queued lines.
 #[expect(missing_debug_implementations, reason = "it has a closure")]
 pub struct Log {
     sink: Arc<Sink>,
-    /// Changes which lines are written.
+    /// Changes the log level at run time.
     pub set_level: SetLevel,
 }
 
-/// Takes a value of `log.level`.
+/// Applies a new value of `log.level`.
 pub type SetLevel = Arc<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
 
 /// Sends this process's log lines and panics to stderr.
 ///
 /// # Errors
-/// When the level makes no sense, when the process has a log already, or when the system gives no thread.
+/// If the level is invalid, the process already has a logger, or the thread can't be spawned.
 pub fn start(config: &config::Log) -> anyhow::Result<Log> {
     let form = match config.format {
         LogFormat::Text => Form::Text,
@@ -54,7 +54,7 @@ pub fn start(config: &config::Log) -> anyhow::Result<Log> {
         Form::Json => log.with(lines.json().flatten_event(true)).try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("can't start the log: {error}"))?;
-    // A descriptor of its own: a write that blocks must not hold the lock of `std::io::stderr`.
+    // Use a separate descriptor, so that a blocked write does not hold the lock of `std::io::stderr`.
     let stderr = io::stderr().as_fd().try_clone_to_owned()?;
     let writer = Arc::clone(&sink);
     thread::Builder::new().name("mks-log".into()).spawn(move || writer.write_to(stderr.into()))?;
@@ -76,7 +76,8 @@ fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
     Ok(EnvFilter::builder().parse(directives(level))?)
 }
 
-/// A plain level is about this program; the libraries below it speak up only when something is wrong.
+/// Expands `log.level` to filter directives. A plain level applies to the crates of mks; libraries log only warnings
+/// and errors.
 fn directives(level: &str) -> String {
     if level.contains([',', '=']) {
         return level.split(',').map(with_present_module).collect::<Vec<_>>().join(",");
@@ -106,7 +107,7 @@ fn with_present_module(directive: &str) -> String {
     }
 }
 
-/// What the default hook prints: thread, place and message, and a backtrace if `RUST_BACKTRACE` asks for one.
+/// Formats a panic like the default hook: thread, location and message, and a backtrace if `RUST_BACKTRACE` is set.
 fn describe(panic: &PanicHookInfo<'_>) -> String {
     let thread = thread::current();
     let text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));

@@ -1,56 +1,55 @@
-//! Counts lines that repeat an earlier one, so that a lasting fault does not fill the log's disk.
+//! Deduplicates repeated log lines, so that a persistent fault does not fill the log's disk.
 //!
-//! The first line is written at once. While the same text comes again within [`QUIET`], it is only counted. The count
-//! is written with the newest of these lines: every [`EVERY`], and when no more come.
+//! The first occurrence is written immediately. Repetitions that are less than [`QUIET`] apart are only counted. The
+//! latest one is written with the count after each [`SUMMARY_PERIOD`], and when the repetitions end.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// A text that did not come for this long is news when it comes again.
+/// A message that has not occurred for this long is written again at its next occurrence.
 const QUIET: Duration = Duration::from_secs(10);
-/// How often a text that keeps coming is written again, with its count.
+/// How often a message that keeps repeating is written, with its count.
 const EVERY: Duration = Duration::from_secs(600);
-/// Texts that are remembered at most. Further ones are written each time.
+/// The most messages that are tracked. Further ones are written at every occurrence.
 const TEXTS_MAX: usize = 1_000;
-/// Longest line that is remembered, bytes.
+/// Longer lines are not tracked.
 const LINE_BYTES_MAX: usize = 2_048;
 
-/// The lines that were written or counted lately, by their text.
+/// The recently logged messages, keyed by their text without the timestamp.
 #[derive(Debug, Default)]
 pub(super) struct Repeats(HashMap<Vec<u8>, Heard>);
 
 #[derive(Debug)]
 struct Heard {
-    /// When the text was last written.
+    /// When the message was last written.
     written: Instant,
-    /// When it last came.
+    /// When the message last occurred.
     came: Instant,
-    /// How often it has come since it was written.
+    /// The number of occurrences since the message was last written.
     count: u64,
-    /// The newest line with it.
+    /// The line of the latest occurrence.
     line: Vec<u8>,
 }
 
 impl Heard {
-    /// When there is something to do about it.
+    /// When the count must be written, or the entry expires.
     fn due(&self) -> Instant {
         (self.came + QUIET).min(self.written + EVERY)
     }
 }
 
-/// A line that came several times since it was written.
+/// A summary of the repetitions of a message since it was last written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Repeated {
-    /// The newest of them.
+    /// The line of the latest occurrence.
     pub(super) line: Vec<u8>,
-    /// How many.
     pub(super) count: u64,
-    /// Since it was written.
+    /// The time from the last written line to the latest occurrence.
     pub(super) time: Duration,
 }
 
 impl Repeats {
-    /// Whether a line must be written. Otherwise it is counted.
+    /// Whether `line` must be written. If it repeats a recent line, it is only counted.
     pub(super) fn is_news(&mut self, now: Instant, text: &[u8], line: &[u8]) -> bool {
         if let Some(heard) = self.0.get_mut(text) {
             heard.came = now;
@@ -65,17 +64,17 @@ impl Repeats {
         true
     }
 
-    /// What was counted and must be written now, in the order in which it last came.
+    /// Returns the summaries that are due, ordered by their latest occurrence.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Repeated> {
         self.take(now, |heard| heard.due() <= now)
     }
 
-    /// Everything that was counted.
+    /// Returns all summaries, whether they are due or not.
     pub(super) fn take_all(&mut self, now: Instant) -> Vec<Repeated> {
         self.take(now, |_| true)
     }
 
-    /// When [`Repeats::take_due`] has something to do.
+    /// The next time at which [`Repeats::take_due`] should be called.
     pub(super) fn next_due(&self) -> Option<Instant> {
         self.0.values().map(Heard::due).min()
     }
@@ -102,7 +101,7 @@ impl Repeats {
 mod tests {
     use super::*;
 
-    /// Says `text` to `repeats` after these seconds.
+    /// Logs `text` at `seconds` after `start`. Returns whether it would be written.
     fn say(repeats: &mut Repeats, start: Instant, seconds: u64, text: &str) -> bool {
         repeats.is_news(start + Duration::from_secs(seconds), text.as_bytes(), text.as_bytes())
     }
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fact_is_written_once_and_then_its_count_every_ten_minutes() {
+    fn a_repeated_line_is_written_once_and_then_summarized_every_ten_minutes() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         let mut written = 0;
         for second in 0..86_400 {
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stopped_is_summed_up_and_is_news_when_it_comes_again() {
+    fn a_line_that_stops_repeating_is_summarized_and_then_forgotten() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         let heard = [0, 2, 4].map(|second| say(&mut repeats, start, second, "down"));
         assert_eq!(heard, [true, false, false]);
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn it_remembers_a_bounded_number_of_lines() {
+    fn the_number_of_tracked_lines_is_bounded() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         for number in 0..2 * TEXTS_MAX {
             assert!(say(&mut repeats, start, 0, &number.to_string()));

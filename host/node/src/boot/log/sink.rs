@@ -1,7 +1,7 @@
-//! The queue in front of stderr, and the thread that empties it.
+//! A bounded queue of log lines, and the thread that writes them to stderr.
 //!
-//! The reader of stderr may have ended, be paused, or have a full disk. A thread that logs only adds to the queue. When
-//! the queue is full, lines are dropped; the next line that stderr takes is followed by their number.
+//! The reader of stderr may have exited, be paused, or have a full disk. So a thread that logs only appends to the
+//! queue. When the queue is full, lines are dropped, and their number is logged after the next successful write.
 
 use super::form::Form;
 use super::repeats::{Repeated, Repeats};
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Bytes of lines that wait for stderr at most.
+/// The size limit of the queued lines.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
-/// How long the thread sleeps at most when no line waits.
+/// The longest time that the log thread sleeps while the queue is empty.
 const IDLE: Duration = Duration::from_secs(3_600);
-/// Pause before a descriptor in non-blocking mode is tried again.
+/// The pause before a write to a non-blocking descriptor is retried.
 const BUSY: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// The queue between the threads that log and the thread that writes to stderr.
 pub(super) struct Sink {
     form: Form,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
@@ -36,15 +36,15 @@ struct Queue {
     bytes: usize,
     dropped: u64,
     repeats: Repeats,
-    /// The thread has taken lines and not written all of them yet.
+    /// The log thread has dequeued lines that it has not written yet.
     writing: bool,
     closed: bool,
 }
 
-/// What the thread writes in one go.
+/// The lines that the log thread dequeues at once.
 struct Batch {
     lines: VecDeque<Vec<u8>>,
-    /// Lines that came after them and were dropped.
+    /// The number of later lines that were dropped.
     dropped: u64,
 }
 
@@ -72,18 +72,18 @@ impl Queue {
 }
 
 impl Sink {
-    /// An empty queue. `clock` says what time it is; it only decides about repeated lines.
+    /// Creates an empty queue. `clock` is used only to deduplicate repeated lines.
     pub(super) fn new(form: Form, clock: Box<dyn Fn() -> Instant + Send + Sync>) -> Self {
         Self { form, clock, queue: Mutex::default(), changed: Condvar::new() }
     }
 
-    /// Adds a line of the log about itself, or of a panic.
+    /// Queues a message directly, without `tracing` and without deduplication. Panics are logged this way.
     pub(super) fn say(&self, level: Level, message: &str) {
         self.queue().add(self.form.line(level, message));
         self.changed.notify_all();
     }
 
-    /// Adds a line, unless it repeats another one and `counts`.
+    /// Queues a line. With `dedup`, a repetition of a recent line is only counted.
     fn add(&self, line: &[u8], counts: bool) {
         let mut queue = self.queue();
         if !counts || queue.repeats.is_news((self.clock)(), self.form.fact(line), line) {
@@ -93,7 +93,7 @@ impl Sink {
         }
     }
 
-    /// Writes lines as they come, until the log is closed.
+    /// Writes the queued lines to `file` until the sink is closed.
     pub(super) fn write_to(&self, file: File) {
         let mut out = Out { file, torn: false };
         while let Some(Batch { lines, mut dropped }) = self.next() {
@@ -112,7 +112,7 @@ impl Sink {
         }
     }
 
-    /// Waits until there are lines. `None`: the log is closed, and all of them are written.
+    /// Waits for the next lines. Returns `None` when the sink is closed and all lines are written.
     fn next(&self) -> Option<Batch> {
         let mut queue = self.queue();
         queue.writing = false;
@@ -134,7 +134,7 @@ impl Sink {
         }
     }
 
-    /// Lets the thread write what is left, and waits for that, but not longer than `patience`.
+    /// Closes the sink, and waits up to `timeout` for the remaining lines to be written.
     pub(super) fn close(&self, patience: Duration) {
         let mut queue = self.queue();
         let repeated = queue.repeats.take_all((self.clock)());
@@ -150,10 +150,10 @@ impl Sink {
     }
 }
 
-/// Where the lines go.
+/// The output file, normally stderr.
 struct Out {
     file: File,
-    /// The last write ended within a line.
+    /// The last write ended in the middle of a line.
     torn: bool,
 }
 
@@ -175,7 +175,7 @@ impl Out {
                     self.torn = !bytes.is_empty();
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Another process has set the descriptor that both share to non-blocking mode.
+                // Another process that shares the descriptor has set it to non-blocking mode.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(BUSY),
                 Err(error) => return Err(error),
             }
@@ -184,11 +184,11 @@ impl Out {
     }
 }
 
-/// Gives the subscriber a writer for each line.
+/// Creates a writer for each line of the `tracing` subscriber.
 #[derive(Debug)]
 pub(super) struct Lines(pub(super) Arc<Sink>);
 
-/// Takes one line.
+/// A writer that queues one line.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
     sink: &'a Sink,
@@ -202,7 +202,7 @@ impl<'a> MakeWriter<'a> for Lines {
         Line { sink: &self.0, counts: false }
     }
 
-    /// Operators who ask for `debug` or `trace` want each line.
+    /// Lines at the levels `debug` and `trace` are not deduplicated, because operators who enable them want every line.
     fn make_writer_for(&'a self, about: &Metadata<'_>) -> Line<'a> {
         Line { sink: &self.0, counts: *about.level() <= Level::INFO }
     }
@@ -239,7 +239,7 @@ mod tests {
         (sink, BufReader::new(reader), thread)
     }
 
-    /// The subscriber of a node over `sink`, for what `work` logs.
+    /// Runs `work` with a subscriber that logs to `sink`, as a node's does.
     fn logged(sink: &Arc<Sink>, work: impl FnOnce()) {
         let log = tracing_subscriber::fmt().with_writer(Lines(Arc::clone(sink)));
         let log = log.with_ansi(false).with_max_level(Level::DEBUG);
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// A day in which another node is down, as the leader of the epoch log sees it.
+    /// The log of the Raft leader during a simulated day in which another node is down.
     fn day_with_a_dead_node(form: Form) -> Vec<String> {
         let (start, milliseconds) = (Instant::now(), Arc::new(AtomicU64::new(0)));
         let clock = Arc::clone(&milliseconds);
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_of_repeated_lines_are_json_where_lines_are() {
+    fn repeat_counts_are_json_fields_in_the_json_format() {
         let lines = day_with_a_dead_node(Form::Json);
         let parsed = lines.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         let repeated: Vec<_> = parsed.filter(|line| line["repeated"].is_u64()).collect();
@@ -294,11 +294,11 @@ mod tests {
     }
 
     #[test]
-    fn a_paused_reader_holds_up_no_thread_and_learns_what_it_missed() {
+    fn a_paused_reader_blocks_no_thread_and_gets_the_number_of_dropped_lines() {
         let (sink, mut reader, thread) = running(Form::Text);
         let line = |number: usize| format!("{number} {}\n", "x".repeat(1_000)).into_bytes();
         let all = 4 * QUEUE_BYTES_MAX / 1_000;
-        // Returns although nothing is read.
+        // This must not block, although nothing reads the pipe.
         (0..all).for_each(|number| sink.add(&line(number), false));
         let (mut read, mut missing, mut text) = (0, 0, String::new());
         while read + missing < all {
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_is_gone_ends_nothing() {
+    fn a_closed_reader_only_causes_dropped_lines() {
         let (sink, reader, thread) = running(Form::Json);
         drop(reader);
         logged(&sink, || (0..10).for_each(|number| tracing::info!(number, "no reader gets this")));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_waits_for_a_paused_reader_only_briefly() {
+    fn closing_waits_only_briefly_for_a_paused_reader() {
         let (sink, reader, _thread) = running(Form::Text);
         (0..QUEUE_BYTES_MAX / 100).for_each(|number| sink.add(format!("{number:0>99}\n").as_bytes(), false));
         let begun = Instant::now();

@@ -489,7 +489,7 @@ mod tests {
         let recorded = seal(&before, 5, b"never delivered");
         assert!(open(&mut opener, &seal(&after, 6, b"x")).is_ok());
         assert_eq!(open(&mut opener, &recorded), Err(DropReason::Stale));
-        assert_eq!(open(&mut opener, &seal(&sealer(1, 3), 6, b"x")), Err(DropReason::Stale), "a second process with the same incarnation");
+        assert_eq!(open(&mut opener, &seal(&sealer(1, 3), 6, b"x")), Err(DropReason::Stale), "a second process");
         assert!(open(&mut opener, &seal(&after, 6, b"x")).is_ok());
     }
 

@@ -159,7 +159,7 @@ mod tests {
             let members = Members::default();
             let reason = fetch_from(&members, &[liar]).await.unwrap_err();
             assert!(reason.starts_with(liar), "{reason}");
-            assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "the number of requests is bounded");
+            assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "retries are bounded");
         }
         assert_eq!(fetch_from(&Members::default(), &[]).await, Err("no other member has it".to_owned()));
     }

@@ -1,4 +1,4 @@
-//! The two text formats of figures, and which of them a client asks for.
+//! The two text formats of `/metrics`, and the content negotiation between them.
 
 /// A format of `/metrics`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -6,7 +6,7 @@ pub enum Format {
     /// OpenMetrics 1.0.
     #[default]
     OpenMetrics,
-    /// Prometheus' text format, 0.0.4. Many collectors beside Prometheus read only this one.
+    /// The Prometheus text format, 0.0.4. Many collectors other than Prometheus read only this format.
     Text,
 }
 
@@ -20,14 +20,14 @@ impl Format {
         }
     }
 
-    /// The one that the header `Accept` prefers. OpenMetrics if it names neither.
+    /// The format that an `Accept` header prefers. OpenMetrics if the header names neither.
     #[must_use]
     pub fn accepted(accept: &str) -> Self {
         let offer = |range: &str| {
             let (kind, parameters) = range.split_once(';').unwrap_or((range, ""));
             let format = match kind.trim().to_ascii_lowercase().as_str() {
                 "application/openmetrics-text" => Self::OpenMetrics,
-                // What browsers ask for: they show plain text, and save anything else as a file.
+                // Browsers accept these. They display plain text, but would download OpenMetrics as a file.
                 "text/plain" | "text/html" | "text/*" => Self::Text,
                 _ => return None,
             };
@@ -35,12 +35,12 @@ impl Format {
             let quality: f32 = quality.map_or(Some(1.0), |text| text.trim().parse().ok())?;
             (quality > 0.0).then_some((quality, format))
         };
-        // Of equal ones the first.
+        // With equal quality, the first one wins.
         let best = accept.split(',').filter_map(offer).reduce(|best, next| if next.0 > best.0 { next } else { best });
         best.map(|(_, format)| format).unwrap_or_default()
     }
 
-    /// A page of this format, made from one in OpenMetrics.
+    /// Converts a page from OpenMetrics to this format.
     #[must_use]
     pub fn convert(self, open_metrics: String) -> String {
         match self {
@@ -50,14 +50,14 @@ impl Format {
     }
 }
 
-/// The formats differ in the lines that describe a metric: in the text format a counter has its suffix there as well,
-/// and there are no lines for units and for the end.
+/// Converts OpenMetrics to the Prometheus text format. There, the `HELP` and `TYPE` lines of a counter include its
+/// suffix, and there are no `UNIT` and `EOF` lines.
 fn text(open_metrics: &str) -> String {
     let mut page = String::with_capacity(open_metrics.len() + (1 << 10));
     let mut help = "";
     for line in open_metrics.lines() {
         if let Some(line) = line.strip_prefix("# HELP ") {
-            // The type, which follows, says whether there is a suffix.
+            // The suffix depends on the `TYPE` line, which comes next.
             help = line.split_once(' ').map_or("", |(_, help)| help);
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
             let (suffix, kind) = match kind {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_is_the_one_that_was_asked_for() {
+    fn the_accept_header_selects_the_format() {
         let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
              application/openmetrics-text;version=0.0.1;q=0.5,text/plain;version=0.0.4;q=0.2,*/*;q=0.1";
         for accept in [prometheus, "", "*/*", "application/json", "application/openmetrics-text, text/plain"] {

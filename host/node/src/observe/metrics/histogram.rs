@@ -1,26 +1,27 @@
-//! A histogram of integers without a lock: fixed bounds, one relaxed addition per observation and one for the sum.
+//! A lock-free histogram of integers with fixed buckets. An observation costs two relaxed atomic additions.
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the module. Clones share the figures.
+/// A lock-free histogram. Clones share the counts.
 #[derive(Clone, Debug)]
 pub(super) struct Histogram(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// Inclusive upper bounds, rising.
+    /// The inclusive upper bounds of the buckets, ascending.
     bounds: Vec<u64>,
-    /// One for each bound, and one for everything above.
+    /// One count for each bound, and one for all larger values.
     counts: Vec<AtomicU64>,
     sum: AtomicU64,
-    /// Observed units per shown unit.
+    /// Observed units per exported unit, such as 1e6 for microseconds to seconds.
     scale: f64,
 }
 
-/// Latencies from 32 us, two bounds per doubling: finer tells nobody more, coarser hides a doubled median.
+/// Latency buckets start at 32 us, with two per doubling. Finer buckets add nothing, and coarser ones hide a doubled
+/// median.
 const LATENCY_OCTAVES: std::ops::Range<u32> = 5..23;
 const COMMIT_OCTAVES: std::ops::Range<u32> = 0..13;
 
@@ -30,13 +31,13 @@ impl Histogram {
         Self(Arc::new(Inner { bounds, counts, sum: AtomicU64::new(0), scale }))
     }
 
-    /// Takes microseconds, shows seconds: 32 us to 6 s.
+    /// A histogram that observes microseconds and exports seconds, from 32 us to 6 s.
     pub(super) fn latency() -> Self {
         let bounds = LATENCY_OCTAVES.flat_map(|octave| [1 << octave, 3 << (octave - 1)]).collect();
         Self::new(bounds, 1e6)
     }
 
-    /// Takes and shows counts: 1, 2, 4 ... 4,096.
+    /// A histogram of counts, with the bounds 1, 2, 4 ... 4,096.
     pub(super) fn powers_of_two() -> Self {
         Self::new(COMMIT_OCTAVES.map(|octave| 1 << octave).collect(), 1.0)
     }
@@ -58,7 +59,7 @@ impl EncodeMetric for Histogram {
         let Inner { bounds, counts, sum, scale } = &*self.0;
         let shown = bounds.iter().map(|bound| *bound as f64 / scale).chain([f64::INFINITY]);
         let buckets: Vec<_> = shown.zip(counts.iter().map(|count| count.load(Ordering::Relaxed))).collect();
-        // Counted from the buckets, so that count and +Inf agree although observations go on.
+        // Sum the buckets, so that the count equals the +Inf bucket despite concurrent observations.
         let count = buckets.iter().map(|(_, count)| count).sum();
         let sum = sum.load(Ordering::Relaxed) as f64 / scale;
         encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)

@@ -1,10 +1,10 @@
-//! The closed sets of labels: a figure for each exists from the start, so that absence never means zero.
+//! The fixed sets of label values. Each series exists from the start, so a count of zero is never a missing series.
 
 use mks_logic::port::TypeError;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 
-/// Names and values.
+/// Label names and values.
 pub(super) type Labels<const N: usize> = [(&'static str, &'static str); N];
 
 /// Maps an array in order.
@@ -24,7 +24,7 @@ macro_rules! label {
         }
 
         impl $name {
-            /// All of them, in order.
+            /// All values, in declaration order.
             pub const ALL: [Self; $count] = [$(Self::$variant,)*];
 
             /// The value of the label.
@@ -45,25 +45,24 @@ macro_rules! label {
 label!(
     /// How an operation ended.
     Outcome, "outcome", 11, {
-        /// As asked.
         Ok = "ok",
         /// A get of an absent key.
         NotFound = "not_found",
-        /// The request made no sense, or the data type refused it.
+        /// The request was invalid, or the data type rejected it.
         Invalid = "invalid",
-        /// Beyond a limit of size.
+        /// The request exceeded a size limit.
         TooLarge = "too_large",
-        /// The node was full.
+        /// The node was overloaded.
         Busy = "busy",
         /// Not enough owners answered in time.
         Timeout = "timeout",
         /// Too many owners refused.
         QuorumLost = "quorum_lost",
-        /// No ring, no owner in reach, or the node may not write yet.
+        /// There is no ring, no owner is reachable, or the node may not write yet.
         Unavailable = "unavailable",
-        /// The same request id is still under way.
+        /// A request with the same request id is still in progress.
         UnderWay = "under_way",
-        /// The key has as many siblings as it may.
+        /// The key has reached the limit of siblings.
         TooManySiblings = "too_many_siblings",
         /// The data type failed.
         TypeFailed = "type_failed",
@@ -71,21 +70,21 @@ label!(
 );
 
 label!(
-    /// Where input comes in.
+    /// The listener on which an input arrived.
     Surface, "surface", 4, {
-        /// Clients.
+        /// Clients, over gRPC.
         Grpc = "grpc",
-        /// Clients.
+        /// Clients, over HTTP.
         Http = "http",
-        /// Other nodes, TCP.
+        /// Other nodes, over TCP.
         Peer = "peer",
-        /// Other nodes, UDP.
+        /// Other nodes, over UDP.
         Gossip = "gossip",
     }
 );
 
 impl Outcome {
-    /// How the operation behind `reply` ended.
+    /// Classifies the reply of an operation.
     #[must_use]
     pub fn of(reply: &Reply) -> Self {
         match reply {

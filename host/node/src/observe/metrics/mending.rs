@@ -1,11 +1,10 @@
-//! Figures of read repair and hinted handoff.
+//! Metrics of read repair and hinted handoff.
 
 use super::{counter, family, raise};
 use mks_logic::node::{Cause, Figures, HintDropped};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// What [`super::Metrics`] counts of it.
 pub(super) struct Counters {
     repairs: [Counter; Cause::ALL.len()],
     repairs_dropped: Counter,
@@ -19,7 +18,7 @@ pub(super) struct Counters {
 impl Counters {
     pub(super) fn new(r: &mut Registry) -> Self {
         let (repairs, repairs_dropped) = (
-            "Records sent to owners that lacked them, by how that was found",
+            "Records sent to owners that lacked them, by cause",
             "Read repairs skipped because too many were in progress",
         );
         Self {
@@ -39,7 +38,7 @@ impl Counters {
         }
     }
 
-    /// Takes over what was counted since `before`.
+    /// Adds the increase from `before` to `now` to the counters.
     pub(super) fn add(&self, before: Figures, now: Figures) {
         raise(&self.repairs, before.repairs, now.repairs);
         self.repairs_dropped.inc_by(now.repairs_dropped - before.repairs_dropped);

@@ -1,7 +1,7 @@
 //! Counters and histograms for Prometheus.
 //!
-//! **What is absent:** locks on the way of an operation. Every label is known when the process starts, so that
-//! counting is one relaxed addition; figures that live elsewhere are asked for when somebody scrapes.
+//! Operations take no locks for metrics. All labels are known at startup, so counting is one relaxed atomic addition.
+//! Statistics that other components keep are collected at each scrape.
 
 mod format;
 mod histogram;
@@ -40,7 +40,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Everything that this process counts. Shared by all of it; every method may be called from any thread.
+/// The metrics of this process. Every method may be called from any thread.
 pub struct Metrics {
     started: Instant,
     operations: [[Counter; Outcome::ALL.len()]; OperationKind::ALL.len()],
@@ -78,7 +78,7 @@ impl std::fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// All figures at zero.
+    /// Registers all metrics, at zero.
     #[must_use]
     pub fn new() -> Arc<Self> {
         let mut registry = registry();
@@ -150,57 +150,56 @@ impl Metrics {
         })
     }
 
-    /// Time since the process began to count.
+    /// The time since the metrics were created, at the start of the process.
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// An operation that this node coordinated is answered.
+    /// Records the outcome and latency of an operation that this node coordinated.
     pub fn operation(&self, kind: OperationKind, outcome: Outcome, latency_us: u64) {
         self.operations[kind as usize][outcome as usize].inc();
         self.latency[kind as usize].observe(latency_us);
     }
 
-    /// Like [`Self::operation`], with the outcome that `reply` shows.
+    /// Like [`Self::operation`], with the outcome taken from `reply`.
     pub fn reply(&self, kind: OperationKind, reply: &Reply, latency_us: u64) {
         self.operation(kind, Outcome::of(reply), latency_us);
     }
 
-    /// A surface refused input that made no sense. Nothing else changed.
+    /// Counts a malformed input that was rejected.
     pub fn malformed(&self, surface: Surface) {
         self.malformed[surface as usize].inc();
     }
 
-    /// How often [`Self::malformed`] was called.
+    /// The number of malformed inputs on `surface`.
     #[must_use]
     pub fn malformed_count(&self, surface: Surface) -> u64 {
         self.malformed[surface as usize].get()
     }
 
-    /// A frame with this many messages went to a peer.
+    /// Counts a frame that was sent to a peer, and its messages.
     pub fn peer_sent(&self, messages: u64) {
         self.peer_frames_sent.inc();
         self.peer_messages_sent.inc_by(messages);
     }
 
-    /// A frame with this many messages came from a peer.
+    /// Counts a frame that was received from a peer, and its messages.
     pub fn peer_received(&self, messages: u64) {
         self.peer_frames_received.inc();
         self.peer_messages_received.inc_by(messages);
     }
 
-    /// A datagram went out.
     pub fn gossip_sent(&self) {
         self.gossip_sent.inc();
     }
 
-    /// A datagram came in and was opened.
+    /// Counts a gossip datagram that was received and authenticated.
     pub fn gossip_received(&self) {
         self.gossip_received.inc();
     }
 
-    /// A datagram was dropped.
+    /// Counts a dropped gossip datagram. Invalid ones also count as malformed input.
     pub fn gossip_dropped(&self, reason: DropReason) {
         self.gossip_dropped[reason as usize].inc();
         if matches!(reason, DropReason::TooShort | DropReason::TooLong | DropReason::Version | DropReason::Forged) {
@@ -208,7 +207,7 @@ impl Metrics {
         }
     }
 
-    /// Takes over what the logic counted since the last time.
+    /// Adds the increase of the logic's statistics from `before` to `now`.
     pub fn logic(&self, before: Figures, now: Figures) {
         self.restamps.inc_by(now.restamps - before.restamps);
         self.forwards.inc_by(now.forwards - before.forwards);
@@ -220,75 +219,75 @@ impl Metrics {
         self.mending.add(before, now);
     }
 
-    /// The same of comparisons with other owners.
+    /// Updates the anti-entropy metrics with the change from `before` to `now`.
     pub fn sync(&self, before: SyncFigures, now: SyncFigures) {
         self.sync.add(before, now);
     }
 
-    /// The same of looks at this node's own disk.
+    /// Updates the scrub metrics with the change from `before` to `now`.
     pub fn scrub(&self, before: ScrubFigures, now: ScrubFigures) {
         self.scrub.add(before, now);
     }
 
-    /// The progress of tombstone GC, as the epoch log and this node know it now.
+    /// Updates the tombstone GC metrics from the cluster state and this node's progress.
     pub fn seals(&self, state: &State, sealing: &Sealing) {
         self.seals.set(state, sealing);
     }
 
-    /// A message was dropped because too many wait for its peer.
+    /// Counts a message that was dropped because the queue to its peer was full.
     pub fn peer_dropped(&self) {
         self.peer_messages_dropped.inc();
     }
 
-    /// One commit of the store carried this many operations.
+    /// Records the number of operations in one commit of the store.
     pub fn commit(&self, operations: u64) {
         self.commits.observe(operations);
     }
 
-    /// A connection opened; it is closed when the guard is dropped.
+    /// Counts a connection as open until the guard is dropped.
     pub(crate) fn connection(&self, surface: Surface) -> Open {
         Open::new(&self.connections[surface as usize])
     }
 
-    /// A connection was closed at once because too many were open.
+    /// Counts a connection that was refused because too many were open.
     pub(crate) fn connection_refused(&self, surface: Surface) {
         self.connections_refused[surface as usize].inc();
     }
 
-    /// A session opened; it is closed when the guard is dropped.
+    /// Counts a `Kv.Session` stream as open until the guard is dropped.
     pub(crate) fn session(&self) -> Open {
         Open::new(&self.sessions)
     }
 
-    /// Sessions that are open.
+    /// The number of open `Kv.Session` streams.
     #[must_use]
     pub fn sessions_open(&self) -> u64 {
         self.sessions.get()
     }
 
-    /// Asks `scrape` for more figures whenever somebody scrapes: call counters of the sandbox, for one.
+    /// Registers a callback that returns more samples at each scrape, such as the sandbox's call counters.
     pub fn register(&self, scrape: Scrape) {
         self.registry().register_collector(Box::new(Scraper::new(scrape)));
     }
 
-    /// Shows the figures of the store.
+    /// Exports the statistics of the store.
     pub fn register_store(&self, store: Arc<dyn Store>) {
         self.register(Box::new(move || store_samples(&store.stats())));
     }
 
-    /// All figures as a page for collectors, in [`Format::OpenMetrics`].
+    /// Encodes all metrics in [`Format::OpenMetrics`].
     #[must_use]
     pub fn encode(&self) -> String {
         self.encode_with(Vec::new())
     }
 
-    /// The page with more figures, whose source the registry must not keep alive.
+    /// Encodes all metrics and `samples`. This is for samples whose source the registry must not keep alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");
         more.register_collector(Box::new(Scraper::new(Box::new(move || samples.clone()))));
         let mut out = String::with_capacity(16 << 10);
-        // Writing to a String can't fail; an encoder that does leaves what came before it.
+        // Writing to a `String` can't fail. If an encoder fails, the output up to that point is kept.
         if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }
@@ -300,7 +299,7 @@ impl Metrics {
     }
 }
 
-/// Something that is open now: see [`Metrics::connection`].
+/// A guard that increments a gauge, and decrements it when dropped.
 #[derive(Debug)]
 pub(crate) struct Open(Gauge<u64, AtomicU64>);
 
@@ -317,7 +316,7 @@ impl Drop for Open {
     }
 }
 
-/// A page that says what runs and how large the process is.
+/// A registry with the build version and the memory usage of the process.
 fn registry() -> Registry {
     let mut registry = Registry::with_prefix("mks");
     registry.register("build", "Version of this node", Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]));
@@ -337,7 +336,7 @@ fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge<u64, AtomicU6
     gauge
 }
 
-/// One metric per value of an enum, in its order.
+/// Registers a metric family, and returns one metric for each value in `all`, in that order.
 fn family<T: Copy, M, const N: usize>(
     registry: &mut Registry,
     name: &str,
@@ -387,7 +386,7 @@ fn commits(registry: &mut Registry) -> Histogram {
     histogram
 }
 
-/// Raises each counter by what its figure has grown.
+/// Increments each counter by the difference between its values in `now` and `before`.
 fn raise<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N]) {
     for (counter, (now, before)) in counters.iter().zip(now.into_iter().zip(before)) {
         counter.inc_by(now - before);
@@ -402,7 +401,7 @@ mod tests {
     use mks_logic::protocol::error::OpError;
 
     #[test]
-    fn what_is_counted_is_shown() {
+    fn recorded_metrics_appear_on_the_page() {
         let metrics = Metrics::new();
         metrics.reply(
             OperationKind::Put,
@@ -438,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn registered_scrapes_are_asked_each_time() {
+    fn registered_callbacks_run_at_each_scrape() {
         let metrics = Metrics::new();
         let calls = Arc::new(AtomicU64::new(0));
         let seen = calls.clone();
@@ -461,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_thing_is_closed_when_its_guard_goes() {
+    fn dropping_a_guard_decrements_its_gauge() {
         let metrics = Metrics::new();
         let (first, second) = (metrics.session(), metrics.session());
         assert_eq!(metrics.sessions_open(), 2);
@@ -471,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_knows_its_own_size() {
+    fn the_resident_size_of_the_process_is_reported() {
         let bytes = resident_bytes();
         assert!(bytes > 1 << 20, "a process of {bytes} bytes");
     }

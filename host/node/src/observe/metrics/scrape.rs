@@ -1,4 +1,4 @@
-//! Figures that live elsewhere and are asked for at each scrape.
+//! Collects the statistics that other components keep, at each scrape.
 
 use mks_logic::port::{ShadowState, ShadowStats, StoreStats};
 use prometheus_client::collector::Collector;
@@ -7,34 +7,32 @@ use prometheus_client::metrics::MetricType;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Gives the figures of now.
+/// A callback that returns the current samples.
 pub(super) type Scrape = Box<dyn Fn() -> Vec<Sample> + Send + Sync>;
 
-/// One figure.
+/// One value of a metric, with its labels.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// Without the prefix `mks_`, and for counters without the suffix `_total`. Samples of one name are one metric.
+    /// The metric's name, without the prefix `mks_` and, for counters, without the suffix `_total`.
     pub name: Cow<'static, str>,
-    /// For people.
+    /// The human-readable description.
     pub help: Cow<'static, str>,
-    /// How to read the value.
     pub kind: SampleKind,
-    /// Names and values.
+    /// The label names and values.
     pub labels: Vec<(&'static str, String)>,
-    /// The figure.
     pub value: f64,
 }
 
-/// How the value of a [`Sample`] is meant.
+/// The metric type of a [`Sample`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SampleKind {
-    /// It only rises while the process lives.
+    /// The value only rises while the process runs.
     Counter,
-    /// It goes up and down.
+    /// The value can rise and fall.
     Gauge,
 }
 
-/// Shows what a [`Scrape`] gives.
+/// A Prometheus collector that encodes the samples of a [`Scrape`].
 pub(super) struct Scraper(Scrape);
 
 impl Scraper {
@@ -104,7 +102,7 @@ pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
     samples
 }
 
-/// A second engine that takes the same batches. Its speed shows beside that of the store's own, in the same batches.
+/// The samples of a shadow engine. The write times of both engines cover the same batches, so they can be compared.
 fn shadow_samples(store_engine: &str, stats: &ShadowStats) -> Vec<Sample> {
     use SampleKind::{Counter, Gauge};
     let mut samples = vec![
@@ -158,7 +156,7 @@ fn shadow_samples(store_engine: &str, stats: &ShadowStats) -> Vec<Sample> {
     samples
 }
 
-/// Memory of this process that is in RAM, bytes. Zero where the system does not tell.
+/// The resident set size (RSS) of this process. Zero if the system does not report it.
 #[must_use]
 pub fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

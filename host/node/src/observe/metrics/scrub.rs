@@ -1,4 +1,4 @@
-//! Figures of scrub.
+//! Metrics of scrub.
 
 use super::scrape::{Sample, SampleKind};
 use super::{counter, family, gauge, raise};
@@ -14,7 +14,6 @@ fn by_kind(figures: ScrubFigures) -> [u64; KINDS.len()] {
     [figures.damaged, figures.altered, figures.unreadable]
 }
 
-/// What [`super::Metrics`] counts of them.
 pub(super) struct Counters {
     faults: [Counter; KINDS.len()],
     passes: Counter,
@@ -32,7 +31,7 @@ impl Counters {
             faults: family(
                 r,
                 "scrub_faults",
-                "Places where the disk of this node returned corrupt data: records that fail their checksum, buckets \
+                "Corruptions found on the disk of this node: records that fail their checksum, buckets \
                  that hold other records than were written, buckets that the engine can't read",
                 KINDS,
                 |kind| [("kind", kind.name())],
@@ -51,7 +50,7 @@ impl Counters {
         }
     }
 
-    /// Takes over what was counted since `before`.
+    /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
     pub(super) fn add(&self, before: ScrubFigures, now: ScrubFigures) {
         raise(&self.faults, by_kind(before), by_kind(now));
         self.passes.inc_by(now.passes - before.passes);
@@ -64,7 +63,7 @@ impl Counters {
     }
 }
 
-/// One figure for each of the latest corruptions found on the disk. Their number is bounded.
+/// One sample for each of the latest corruptions found on the disk. Their number is bounded.
 pub(crate) fn disk_faults(faults: &[DiskFault]) -> Vec<Sample> {
     let sample = |fault: &DiskFault| Sample {
         name: "scrub_fault_found_seconds".into(),

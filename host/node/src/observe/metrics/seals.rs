@@ -1,4 +1,4 @@
-//! Figures of tombstone GC.
+//! Metrics of tombstone GC.
 
 use super::{counter, gauge};
 use mks_logic::cluster::State;
@@ -10,7 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::AtomicU64;
 
-/// What [`super::Metrics`] shows of them.
 pub(super) struct Counters {
     closed: Gauge<u64, AtomicU64>,
     sealed: Gauge<u64, AtomicU64>,

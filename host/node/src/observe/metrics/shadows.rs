@@ -1,10 +1,11 @@
-//! Figures of plugins that shadow the resolvers of keyspaces.
+//! Metrics of shadow plugins.
 
 use super::scrape::{Sample, SampleKind};
 use crate::cluster::plugins::Shadows;
 use mks_logic::cluster::State;
 use mks_logic::replica::shadow::Figures;
 
+/// The name and help text of a counter, and the function that reads its value.
 type Figure = (&'static str, &'static str, fn(&Figures) -> u64);
 
 const FIGURES: [Figure; 4] = [
@@ -14,7 +15,7 @@ const FIGURES: [Figure; 4] = [
     ("shadow_dropped", "Conflicts that were not sent to the shadow", |f| f.dropped),
 ];
 
-/// One of each for each keyspace that is shadowed.
+/// The samples of all counters, for each keyspace that has a shadow.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {

@@ -1,4 +1,4 @@
-//! Figures of anti-entropy.
+//! Metrics of anti-entropy.
 
 use super::{counter, family, gauge, raise};
 use mks_logic::node::SyncFigures;
@@ -7,14 +7,13 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::AtomicU64;
 
-/// How comparisons end, in the order of [`by_outcome`].
+/// The outcome labels of anti-entropy sessions, in the order of [`by_outcome`].
 const OUTCOMES: [&str; 4] = ["clean", "mended", "failed", "plugin_drift"];
 
 fn by_outcome(figures: SyncFigures) -> [u64; OUTCOMES.len()] {
     [figures.clean, figures.mended, figures.failed, figures.plugin_drift]
 }
 
-/// What [`super::Metrics`] counts of them.
 pub(super) struct Counters {
     sessions: [Counter; OUTCOMES.len()],
     bytes: Counter,
@@ -51,7 +50,7 @@ impl Counters {
         }
     }
 
-    /// Takes over what was counted since `before`.
+    /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
     pub(super) fn add(&self, before: SyncFigures, now: SyncFigures) {
         raise(&self.sessions, by_outcome(before), by_outcome(now));
         self.bytes.inc_by(now.bytes - before.bytes);

@@ -1,4 +1,4 @@
-//! Follows traced requests through the logic, which knows nothing of traces.
+//! Creates the spans of traced requests from the inputs and effects of the logic, which has no tracing itself.
 //!
 //! The effects of a step belong to the span of its input. Tags and job ids connect an effect with the later input
 //! that answers it.
@@ -12,7 +12,7 @@ use opentelemetry::trace::SpanKind;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Beyond this number of open spans, further work is not traced.
+/// While this many spans are open, further work is not traced.
 const OPEN_MAX: usize = 4_096;
 /// A span without an answer ends after this time.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -33,12 +33,12 @@ struct Open {
     since: Instant,
 }
 
-/// The open spans of the pump.
+/// The open spans of the event loop.
 #[derive(Debug)]
 pub(crate) struct Steps {
     tracer: Tracer,
     open: BTreeMap<Work, Open>,
-    /// The span of the present step.
+    /// The span that caused the current step.
     cause: Option<Parent>,
 }
 
@@ -47,7 +47,8 @@ impl Steps {
         Self { tracer, open: BTreeMap::new(), cause: None }
     }
 
-    /// The logic is about to take this input. `parent` is the trace context that came with it.
+    /// Starts or ends a span for an input, before the logic handles it. `parent` is the trace context that came with
+    /// the input.
     pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
         self.cause = match input {
             Input::Client { ticket, .. } => {
@@ -67,7 +68,7 @@ impl Steps {
         };
     }
 
-    /// The step has this effect. Returns the trace context that its message must carry.
+    /// Starts or ends a span for an effect of the current step. Returns the trace context that its message must carry.
     pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
         let (job, name) = match effect {
             Effect::Send { to, message } if message.is_answer() => {
@@ -76,7 +77,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A hedged read starts at a tick, beside other messages of its operation.
+                // A timer triggers a hedged read, so the step has no span. Use the parent of the operation's other
+                // messages.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
@@ -114,7 +116,7 @@ impl Steps {
         Some(child)
     }
 
-    /// Returns the parent of the span, whose work continues.
+    /// Ends the span of `work`. Returns its parent, which becomes the cause of the following effects.
     fn end(&mut self, work: Work, failure: Option<String>) -> Option<Parent> {
         let Open { mut span, parent, .. } = self.open.remove(&work)?;
         failure.into_iter().for_each(|reason| span.fail(reason));
@@ -122,7 +124,7 @@ impl Steps {
     }
 }
 
-/// The name of a message that a client's request can cause.
+/// The span name of a message. `None` for messages that no client request causes.
 const fn verb(message: &Message) -> Option<&'static str> {
     match message {
         Message::Write { .. } => Some("write"),
