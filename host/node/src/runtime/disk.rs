@@ -1,12 +1,16 @@
-//! The threads that wait for the disk, so that nothing else does.
+//! The disk threads, which run all blocking storage jobs so that the event loop never waits for the disk.
 //!
-//! One writer takes whatever jobs lie there, merges them ([`replica::absorb`]) and commits them as one batch with at
-//! most one fsync: group commit without a timer. Because it is alone, one key never has two merges in flight. Readers
-//! take what lies there as well. Results go back to the pump in groups.
+//! - The writer thread does group commit without a timer. It takes the queued writes, merges them with the stored
+//!   records ([`replica::absorb`]), and commits them as one batch with at most one fsync. There is only one writer, so
+//!   a key never has two merges in flight.
+//! - The reader threads serve the reads that clients wait for.
+//! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
+//! - The plugin thread calls plugins for reads: it queries data types and merges siblings.
 //!
-//! Code of keyspaces that may take its time runs here and not on the pump, which it would hold up: operations on data
-//! types on the writer's thread, between the record that it reads and the one that it writes, and what is asked for
-//! readers, questions to data types and siblings to be merged, on a thread of its own.
+//! The threads send their results to the event loop in groups.
+//!
+//! Plugin calls that can be slow run on these threads, because they would block the event loop. The writer thread
+//! applies an operation of a data type between reading the old record and writing the new one.
 
 mod digests;
 mod outlines;
@@ -33,14 +37,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use writer::write_jobs;
 
-/// The queues in front of the threads. The pump bounds what it puts in: see `disk_jobs_max`.
+/// The job queues of the disk threads. The queues are unbounded: the logic limits its jobs to `disk_jobs_max`.
 ///
-/// Jobs gather until [`Disk::hand_over`]: a thread that is woken for each one costs more than the job.
+/// Writes and point reads are buffered until [`Disk::dispatch`], because waking a thread for each job costs more than
+/// the job.
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct Disk {
     outlines: Arc<dyn Outlines>,
     partition_bits: u8,
+    /// Jobs for the writer thread since the last dispatch.
     gathered: Vec<Job>,
+    /// Point reads since the last dispatch.
     gathered_reads: Vec<Job>,
     writes: Sender<Vec<Job>>,
     reads: Sender<Vec<Job>>,
@@ -49,7 +56,7 @@ pub struct Disk {
     threads: Vec<JoinHandle<()>>,
 }
 
-/// Starts a thread whose panic stops the node: the jobs of its queue would never be answered.
+/// Spawns a disk thread. If the thread panics, the node stops, because the jobs in its queue would never complete.
 fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + 'static) -> io::Result<JoinHandle<()>> {
     let (parts, why) = (parts.clone(), format!("the thread {name} panicked; this is a bug of my-key-store"));
     thread::Builder::new().name(name.to_owned()).spawn(move || {
@@ -60,11 +67,10 @@ fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + '
 }
 
 impl Disk {
-    /// Starts one writer, `readers` readers, one more reader for comparisons with other owners and for scrubbing, and a
-    /// thread that asks code for readers.
+    /// Starts the writer thread, `readers` reader threads, the background thread and the plugin thread.
     ///
     /// # Errors
-    /// When the system gives no thread.
+    /// If the operating system can't create a thread.
     pub fn start(parts: &DiskParts, readers: usize) -> io::Result<Self> {
         let (writes, write_queue) = channel();
         let (reads, read_queue) = channel();
@@ -92,7 +98,7 @@ impl Disk {
         })
     }
 
-    /// Queues a job. A digest read that the metadata cache can answer ends at once, and wakes no thread.
+    /// Queues a job. If the job is a digest read that hits the metadata cache, returns its result and wakes no thread.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
         if let Job::Read(ReadJob { key, want: Want::Digest, .. }) = &job
@@ -100,7 +106,7 @@ impl Disk {
         {
             return Some(job.done(Outcome::Found(outcome)));
         }
-        // A send fails only when its thread has ended, and then the node stops.
+        // A send fails only if the receiving thread has exited, and in that case the node is stopping.
         match job.queue() {
             Queue::Commit | Queue::Maintenance => self.gathered.push(job),
             Queue::Read if is_point_read(&job) => self.gathered_reads.push(job),
@@ -111,7 +117,7 @@ impl Disk {
         None
     }
 
-    /// Passes the jobs that have gathered to the writer and the readers.
+    /// Sends the buffered jobs to the writer thread and the reader threads.
     pub fn hand_over(&mut self) {
         if !self.gathered.is_empty() {
             drop(self.writes.send(mem::take(&mut self.gathered)));

@@ -1,4 +1,4 @@
-//! What the disk's threads and the streams between nodes tell the pump.
+//! The events that the disk threads and the peer streams send to the event loop.
 
 use crate::observe::trace::Parent;
 use mks_logic::model::id::NodeId;
@@ -6,17 +6,18 @@ use mks_logic::model::time::Clocks;
 use mks_logic::protocol::job::Done;
 use mks_logic::protocol::message::{Message, Tag};
 
-/// What reaches the pump from the node's own threads and tasks.
+/// An input of the event loop that comes from one of this node's own threads or tasks.
 #[derive(Debug)]
 pub enum Event {
-    /// A peer's frame, the level that its release supports, and the trace contexts of its traced requests.
+    /// A frame from a peer, with the feature level that the peer supports and the trace contexts of its traced
+    /// requests.
     Frame { from: NodeId, clock: Clocks, level: u32, messages: Vec<Message>, traces: Vec<(Tag, Parent)> },
-    /// Our stream to a peer came up or broke.
+    /// This node's outgoing stream to a peer connected or broke.
     Link { peer: NodeId, up: bool },
-    /// A peer opened its stream to us.
+    /// A peer opened its stream to this node.
     Arrived { peer: NodeId },
-    /// Disk jobs have ended. A thread reports them in groups, which saves wake-ups of the receiver.
+    /// Disk jobs have completed. A disk thread reports them in groups, so that the event loop wakes up less often.
     Done(Vec<Done>),
-    /// The store gave up for good: the node has to stop.
+    /// The store has failed permanently, or a disk thread has panicked. The node must stop.
     StoreBroken(String),
 }

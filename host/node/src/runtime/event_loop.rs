@@ -1,5 +1,8 @@
-//! The one loop that runs the node's logic: everything that can happen comes in here, in batches, and every effect goes
-//! out from here. Nothing in this loop waits for a disk, a socket or a lock.
+//! The event loop, which drives the node's state machine ([`Node`] of `mks-logic`, "the logic").
+//!
+//! The loop receives client requests, peer messages, disk results and timer ticks in batches, and passes each to the
+//! logic as an [`Input`]. It then executes the [`Effect`]s that the logic returns, such as sending a message or queuing
+//! a disk job. The loop never blocks on a disk, a socket or a lock.
 
 use crate::cluster::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::cluster::plugins::Shadows;
@@ -26,29 +29,29 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
 
-/// Events taken in one turn at most, so that no source starves another.
+/// The most events that one iteration handles, so that no source of input starves another.
 const EVENTS_PER_TURN: usize = 64;
-/// Calls taken in one turn at most.
+/// The most client requests that one iteration handles.
 const CALLS_PER_TURN: usize = 256;
-/// How often the members' addresses for gossip are looked up again.
+/// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
-/// How often the pump says how it is.
+/// How often the event loop publishes its [`NodeView`] and updates the metrics.
 const VIEW_PERIOD: Duration = Duration::from_millis(250);
 
 const FORKED: &str = "another node has other partition owners in the same epoch, so neither serves the other: one of \
     them has applied the epoch log wrongly. It is the one that most nodes report with this line. Stop it, and replace \
     it by a new node with an empty data directory (`mks node replace`)";
 
-/// Why the pump ended.
+/// Why the event loop exited.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Ended {
-    /// It was told to.
+    /// A shutdown was requested.
     #[error("stopped")]
     Stopped,
-    /// See [`Event::StoreBroken`].
+    /// The store has failed permanently, or a disk thread has panicked.
     #[error("{0}")]
     StoreBroken(String),
-    /// A later opening of the same node id was granted an incarnation.
+    /// The epoch log granted a newer incarnation to another process with this node's id.
     #[error(
         "another process has started with node id {0} since, so this one stops: there must never be two. Give each \
          node its own id and data directory"
@@ -56,48 +59,45 @@ pub enum Ended {
     Fenced(NodeId),
 }
 
-/// What the pump is made of.
+/// The dependencies of the event loop: the logic, its sources of input, and the receivers of its effects.
 #[expect(missing_debug_implementations, reason = "made of trait objects and queues")]
 pub struct PumpParts {
-    /// The logic.
+    /// The state machine that makes all decisions.
     pub node: Node,
-    /// This node.
     pub me: NodeId,
-    /// Settles conflicts of reads.
+    /// Calls the resolver plugins, for conflicts that a read finds.
     pub resolve: Arc<dyn Resolve>,
-    /// The disk's threads.
     pub disk: Disk,
-    /// Sums over the records: they are told of new keyspaces.
+    /// The digests of the stored records. The event loop updates their list of keyspaces.
     pub digests: Arc<SharedDigests>,
-    /// Candidates that shadow others: they are told whom.
+    /// Plugins on trial. The event loop notifies them when their keyspaces change.
     pub shadows: Arc<Shadows>,
-    /// What links to peers share.
+    /// What the outgoing streams to all peers share, including the node's clock.
     pub links: LinkParts,
-    /// Counters.
     pub metrics: Arc<Metrics>,
-    /// `None`: nothing is traced.
+    /// `None` if tracing is off.
     pub tracer: Option<Tracer>,
-    /// Clients.
+    /// Client requests from the gRPC and HTTP handlers.
     pub calls: mpsc::Receiver<Call>,
-    /// Operators who want something now.
+    /// Operator requests to start a repair or a scrub.
     pub operators: mpsc::Receiver<OperatorCall>,
-    /// The node's own threads and tasks.
+    /// Events from the disk threads and the peer streams.
     pub events: mpsc::Receiver<Event>,
-    /// The epoch log.
+    /// Each new cluster state from the epoch log.
     pub states: watch::Receiver<Arc<State>>,
-    /// What the logic wants in the epoch log.
+    /// Entries that the logic proposes to the epoch log.
     pub proposals: mpsc::Sender<Entry>,
-    /// Sealed datagrams out.
+    /// Signs and sends gossip datagrams.
     pub gossip: GossipSender,
-    /// Opened datagrams in.
+    /// Receives and verifies gossip datagrams.
     pub datagrams: GossipReceiver,
-    /// Where surfaces look at the state.
+    /// Where the event loop publishes the latest cluster state, for the gRPC and HTTP handlers.
     pub state: Arc<ArcSwap<State>>,
-    /// Where surfaces look at the pump.
+    /// Where the event loop publishes its status snapshot, for the gRPC and HTTP handlers.
     pub view: Arc<ArcSwap<PumpView>>,
 }
 
-/// A client that waits.
+/// A client request that the logic has not answered yet.
 struct Waiting {
     waiter: Waiter,
     /// `None` for a long poll, which metrics do not count.
@@ -107,26 +107,31 @@ struct Waiting {
 
 struct Pump {
     parts: PumpParts,
+    /// A buffer that is reused for the effects of each step.
     effects: Vec<Effect>,
-    /// Reads that needed no disk.
+    /// Results of reads that hit the metadata cache. They become inputs of the logic right after the current step.
     found: VecDeque<Done>,
+    /// The number of tickets issued so far. A ticket matches a reply of the logic to its client request.
     tickets: u64,
     waiting: BTreeMap<Ticket, Waiting>,
     links: BTreeMap<NodeId, Link>,
-    /// The level that the release of each peer supports, as its last frame said.
+    /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// Nodes that have other tables, and the epoch in which that was last said.
+    /// Peers whose ring differs from this node's in the same epoch, each with the epoch in which that was last logged.
     forked: BTreeMap<NodeId, Epoch>,
+    /// The logic's statistics at the last update of the metrics, which are increased by the difference.
     counted: Figures,
     counted_sync: SyncFigures,
     counted_scrub: ScrubFigures,
     change: Option<ChangeView>,
+    /// Set when the loop must exit after the current iteration.
     broken: Option<Ended>,
     traced: Option<Steps>,
 }
 
-/// Runs until `stop` says so, or until the node must not go on. Blocks nobody; finishes the disk's queues at the end.
+/// Runs the event loop until `stop` is set, the store fails or the node is fenced. Before returning, waits for the disk
+/// threads to finish their queued jobs.
 pub async fn run(parts: PumpParts, mut stop: watch::Receiver<bool>) -> Ended {
     let mut pump = Pump {
         effects: Vec::new(),
@@ -149,8 +154,8 @@ pub async fn run(parts: PumpParts, mut stop: watch::Receiver<bool>) -> Ended {
     pump.cluster(first);
     let ended = pump.turn_until(&mut stop).await;
     let Pump { parts: PumpParts { disk, mut events, .. }, .. } = pump;
-    // The threads finish what is queued; that may take an fsync, so not on this one. They go on only as long as
-    // somebody takes what they say.
+    // Joining the disk threads may take an fsync, so it runs on a blocking thread. The disk threads block while the
+    // event channel is full, so a task must keep draining the channel.
     let listener = tokio::spawn(async move { while events.recv().await.is_some() {} });
     drop(tokio::task::spawn_blocking(move || disk.stop()).await);
     listener.abort();
@@ -200,8 +205,8 @@ impl Pump {
         }
     }
 
-    /// Sleeps until the logic wants to be woken. An early tick does no harm, so a later wish is not worth moving the
-    /// timer for.
+    /// Sets the timer to the logic's next wake-up time. An early tick is harmless, so a pending timer is only moved to
+    /// an earlier time.
     fn arm(&self, mut wake: std::pin::Pin<&mut Sleep>) {
         let wish = self.parts.node.next_wake().map(|at_us| self.parts.links.clock.moment(at_us));
         let wish = wish.unwrap_or_else(|| Instant::now() + Duration::from_secs(1));
@@ -226,7 +231,7 @@ impl Pump {
             }
             Event::Link { peer, up } => {
                 if up && let Some(link) = self.links.get(&peer) {
-                    // It may have come back elsewhere.
+                    // The peer may have restarted with another IP address.
                     self.addresses.look_up(peer, link.address().to_owned());
                 }
                 self.step(Input::Link { peer, up });
@@ -245,17 +250,17 @@ impl Pump {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts it, and says what was counted before it and how much it has to do.
+    /// Starts a repair. Replies with the statistics from before the start, and the amount of work in `demanded`.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_figures();
         self.step(Input::Repair { partition });
         let demanded = self.parts.node.sync_figures().demanded;
         self.publish();
-        // Whoever asked may have gone; it goes on all the same.
+        // The repair continues even if the operator has disconnected.
         let _ = started.send(SyncFigures { demanded, ..before });
     }
 
-    /// The same for a look at this node's own disk.
+    /// Starts a scrub. Replies with the statistics from before the start, and the amount of work in `demanded`.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_figures();
         self.step(Input::Scrub { partition });
@@ -268,6 +273,8 @@ impl Pump {
         self.step_traced(input, None);
     }
 
+    /// Passes one input to the logic and executes the resulting effects. Repeats that for each read that hit the
+    /// metadata cache.
     fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
         let mut effects = std::mem::take(&mut self.effects);
         let mut next = Some(input);
@@ -300,7 +307,7 @@ impl Pump {
                 }
             }
             Effect::Disk(job) => self.found.extend(self.parts.disk.submit(job)),
-            // One that waits is enough: whatever is dropped here is asked for again.
+            // One queued proposal is enough: the logic proposes a dropped entry again.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
         }
@@ -315,7 +322,8 @@ impl Pump {
         }
     }
 
-    /// The roster moved: links and addresses follow it.
+    /// Applies a new cluster state. Opens and closes peer links to match its members, and passes the state to the
+    /// handlers and the logic.
     fn cluster(&mut self, state: Arc<State>) {
         let me = self.parts.me;
         let left = self.links.keys().copied().filter(|node| !state.members.contains_key(node)).collect::<Vec<NodeId>>();
@@ -347,14 +355,14 @@ impl Pump {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // Whoever is no member any more hears from the epoch log why.
+        // A node that was removed from the cluster does not exit here: the epoch log reports the reason to it.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.broken = Some(Ended::Fenced(me));
         }
         self.publish();
     }
 
-    /// Says how it is, for surfaces and metrics.
+    /// Publishes the [`NodeView`], updates the metrics, and logs what the logic has noticed since the last call.
     fn publish(&mut self) {
         self.traced.iter_mut().for_each(Steps::expire);
         for (node, alive) in self.parts.node.take_liveness_changes() {

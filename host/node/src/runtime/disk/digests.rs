@@ -9,13 +9,12 @@ use std::sync::{Mutex, PoisonError};
 pub struct SharedDigests(Mutex<DigestTable>);
 
 impl SharedDigests {
-    /// Shares `table`.
     #[must_use]
     pub const fn new(table: DigestTable) -> Self {
         Self(Mutex::new(table))
     }
 
-    /// See [`DigestTable::learn`].
+    /// Updates the table with the current keyspaces and the largest replication factor of each.
     pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.with_digests(|table| table.learn(keyspaces));
     }

@@ -1,4 +1,4 @@
-//! The cache of outlines, shared between the threads.
+//! The metadata cache, sharded so that the event loop and the disk threads can share it.
 
 use mks_logic::index::metadata::{Fingerprint, Outline, OutlineTable};
 use mks_logic::model::record::Record;
@@ -9,36 +9,38 @@ use rand::rngs::SysRng;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// One for each value of [`Fingerprint::shard`]. A table that grows blocks only its own keys, and only briefly.
+/// One shard for each value of [`Fingerprint::shard`]. While a shard's table grows, it briefly blocks only its own
+/// keys.
 const SHARDS: usize = 256;
 
-/// No lock is held across a disk access.
+/// A thread-safe cache of record metadata. No lock is held across a disk access.
 #[expect(missing_debug_implementations, reason = "it has a secret")]
 pub struct SharedOutlines {
+    /// The random key of the hash that turns keys into fingerprints.
     secret: [u8; 16],
     shards: Vec<Mutex<Shard>>,
 }
 
 struct Shard {
     table: OutlineTable,
-    /// Calls by the writer so far. It makes one after each change of a record.
+    /// Counts the writer thread's updates of this shard. The writer updates the cache after each change of a record.
     changes: u64,
 }
 
-/// How full the cache is.
+/// The current size of the metadata cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OutlineUsage {
-    /// Keys that it has outlines of.
+    /// The number of cached keys.
     pub keys: u64,
-    /// The memory that they take, about.
+    /// The approximate memory use.
     pub bytes: u64,
 }
 
 impl SharedOutlines {
-    /// An empty cache.
+    /// Creates an empty cache.
     ///
     /// # Errors
-    /// When the system gives no random numbers.
+    /// If the operating system's random number generator fails.
     pub fn new(bytes_max: u64) -> io::Result<Self> {
         let mut secret = [0; 16];
         SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
@@ -46,12 +48,11 @@ impl SharedOutlines {
         Ok(Self { secret, shards: (0..SHARDS).map(shard).collect() })
     }
 
-    /// See [`OutlineTable::resize`].
+    /// Changes the memory limit, and evicts the entries that no longer fit.
     pub fn resize(&self, bytes_max: u64) {
         self.shards.iter().for_each(|shard| lock(shard).table.resize(share(bytes_max)));
     }
 
-    /// How full it is.
     #[must_use]
     pub fn usage(&self) -> OutlineUsage {
         self.shards.iter().map(lock).fold(OutlineUsage::default(), |sum, shard| OutlineUsage {
@@ -92,7 +93,8 @@ impl Outlines for SharedOutlines {
         self.shards.iter().for_each(|shard| lock(shard).change().clear());
     }
 
-    /// The record that was read is cached, unless the writer has changed the shard meanwhile. It may be outdated then.
+    /// Caches the record's metadata after a miss, unless the writer thread changed the shard during the read. In that
+    /// case the record may be stale.
     fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
         let key = Fingerprint::of(&self.secret, key);
         let changes = {
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_once_and_an_absent_or_unreadable_one_each_time() {
+    fn a_record_is_cached_unless_it_is_absent_or_unreadable() {
         let outlines = SharedOutlines::new(1 << 20).unwrap();
         assert_eq!(outlines.digest(b"key", &|| Err(Refused::DamagedRecord)), Err(Refused::DamagedRecord));
         assert_eq!(outlines.digest(b"key", &|| Ok(Record::default())), Ok(0));
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_a_change_overtakes_is_not_cached() {
+    fn a_read_that_races_with_a_change_is_not_cached() {
         let changes: [fn(&SharedOutlines); 3] = [
             |outlines| outlines.put(b"key", Outline::of(&record(2))),
             |outlines| outlines.forget(b"key"),

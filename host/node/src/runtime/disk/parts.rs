@@ -1,4 +1,4 @@
-//! What all disk threads share: the store, the plugins, and the way back to the event loop.
+//! What all disk threads share: the store, the plugins, and the channel to the event loop.
 
 use super::scrub;
 use crate::cluster::plugins::Shadows;
@@ -14,31 +14,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc;
 
-/// What the threads work with.
+/// The dependencies of the disk threads. Each thread has a clone.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct DiskParts {
-    /// The engine.
     pub store: Arc<dyn Store>,
-    /// Settles conflicts.
+    /// Calls the resolver plugins.
     pub resolve: Arc<dyn Resolve>,
-    /// Changes states of data types.
+    /// Calls the data type plugins.
     pub types: Arc<dyn DataTypes>,
-    /// Q = 2^bits.
+    /// The cluster has 2^`partition_bits` partitions.
     pub partition_bits: u8,
-    /// Group sizes are counted here.
+    /// Records the size of each group commit.
     pub metrics: Arc<Metrics>,
-    /// What is remembered of the records.
     pub outlines: Arc<dyn Outlines>,
-    /// Sums over the records.
+    /// The digests of the stored records, for anti-entropy.
     pub digests: Arc<dyn Digests>,
-    /// Names for new writes of causal keyspaces.
+    /// Allocates the dots of new writes in causal keyspaces.
     pub mints: Arc<Mints>,
-    /// Who is asked about conflicts beside those who settle them, once they are settled.
+    /// Resolvers on trial. They get a copy of each conflict after the keyspace's own resolver has resolved it.
     pub shadows: Arc<Shadows>,
     /// The clock of the logic, for the deadlines of plugin calls.
     pub clock: Arc<NodeClock>,
-    /// Where results go.
+    /// Carries job results to the event loop.
     pub events: mpsc::Sender<Event>,
 }
 
@@ -55,7 +53,7 @@ impl DiskParts {
         }
     }
 
-    /// Runs one job and reports its end. Returns false if the calling thread must stop.
+    /// Runs one job and sends its result to the event loop. Returns false if the calling thread must stop.
     pub(super) fn run(&self, job: Job) -> bool {
         let scrub = if let Job::Scrub(job) = &job { Some(job.work.clone()) } else { None };
         let done = job.run(self.ports());
@@ -86,7 +84,8 @@ fn fatal_error(store: &dyn Store) -> Option<String> {
     }
 }
 
-/// Adds to a counter, and returns its total each time that it doubles. A frequent event is logged only then.
+/// Adds to a counter, and returns the total if it has reached the next power of two. This limits the logging of
+/// frequent events.
 pub(super) fn total_if_doubled(counter: &AtomicU64, more: u64) -> Option<u64> {
     let before = counter.fetch_add(more, Relaxed);
     let total = before + more;

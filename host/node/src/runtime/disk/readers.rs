@@ -1,4 +1,4 @@
-//! The threads that change nothing: readers for clients, the background reader, and the one that calls plugins.
+//! The disk threads that only read: the reader threads, the background thread and the plugin thread.
 
 use super::parts::{DiskParts, total_if_doubled};
 use crate::os::priority;
@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, PoisonError};
 
-/// The most point reads that go to one reader together. Other readers get their share of a larger burst.
+/// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
 pub(super) const HANDED_READS_MAX: usize = 16;
 /// The most point reads that a reader reports to the event loop together.
 const GROUP_READS_MAX: usize = 64;
@@ -65,7 +65,7 @@ pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
 
 fn call_plugin(parts: &DiskParts, job: Job) -> bool {
     let Job::Ask(call) = &job else { return parts.run(job) };
-    // Without this check, a slow plugin would answer expired requests and never catch up.
+    // Without this check, a slow plugin would spend its time on expired requests and never catch up.
     if parts.clock.now().mono_us >= call.until {
         let outcome = Outcome::Told(call.too_late());
         return parts.report(vec![job.done(outcome)]);

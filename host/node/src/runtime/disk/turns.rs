@@ -1,8 +1,8 @@
-//! Whose writes come next.
+//! Fair scheduling of writes between keyspaces, so that a slow plugin can't monopolize the writer thread.
 //!
-//! One thread writes for all keyspaces, and runs their plugins meanwhile. So a slow plugin of one keyspace could make
-//! all others wait. Here each keyspace has a budget of that thread's time: its writes are done in slices, and while
-//! other keyspaces write as well, it rests after each slice.
+//! One thread commits the writes of all keyspaces, and runs their plugins as it does so. Each keyspace with a slow
+//! plugin therefore has a queue, which is served in time slices. While other keyspaces are writing too, the keyspace
+//! pauses after each slice.
 
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{ResolverHash, Role};
@@ -11,47 +11,46 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time that the plugins of all such keyspaces may take in one commit, ...
+/// The time that the plugins of all queued keyspaces together may take in one commit.
 const SLICE: Duration = Duration::from_millis(2);
-/// ... and while no other keyspace has writes.
+/// Replaces [`SLICE`] while no other keyspace is writing.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
-/// A keyspace rests if its plugin took this long, ...
+/// A keyspace pauses after a commit in which its plugin ran for at least this long.
 const LONG: Duration = Duration::from_millis(1);
-/// ... and so many times as long, ...
+/// A keyspace's pause is this multiple of the time that its plugin ran.
 const REST: u32 = 4;
-/// ... but no longer than this.
 const REST_MAX: Duration = Duration::from_secs(1);
-/// A keyspace counts as busy for so long after a write.
+/// A keyspace counts as busy for this long after a write.
 const BUSY: Duration = Duration::from_secs(1);
-/// What a write costs before it was measured: the first slice has one.
+/// The assumed cost of a write before the first measurement, chosen so that the first slice holds one write.
 const COST_FIRST: Duration = SLICE_ALONE;
-/// What is known of a keyspace without writes is forgotten after this.
+/// The queue of an idle keyspace is removed after this time, along with its cost estimate.
 const FORGET: Duration = Duration::from_secs(60);
-/// Most writes of a slice.
+/// The most writes in one slice.
 const WRITES_MAX: usize = 512;
 
-/// One keyspace.
+/// The scheduling state of one keyspace.
 struct Line {
-    /// Its writes, each with the number of its arrival.
+    /// The queued writes, each with its arrival number.
     waiting: VecDeque<(u64, WriteJob)>,
-    /// Time that the plugin takes for one write.
+    /// The estimated plugin time per write.
     cost: Duration,
     rest_until: Instant,
     used: Instant,
 }
 
-/// See the [module](self).
+/// Decides which writes of keyspaces with slow plugins go into the next commit.
 #[derive(Default)]
 pub(super) struct Turns {
     lines: BTreeMap<KeyspaceId, Line>,
-    /// The keyspaces of the latest writes, and when those came: the latest one, and another one.
+    /// The two distinct keyspaces that wrote most recently, newest first, each with the time of its latest write.
     latest: [Option<(KeyspaceId, Instant)>; 2],
-    /// The node stops: no keyspace rests.
+    /// Set when the node is stopping, so that keyspaces no longer pause.
     pub(super) hurries: bool,
 }
 
 impl Turns {
-    /// A write has arrived. It is returned if it needs no turn.
+    /// Queues a write, or returns it if its keyspace needs no scheduling and it can be committed immediately.
     pub(super) fn take(&mut self, now: Instant, arrival: u64, job: WriteJob) -> Option<WriteJob> {
         let keyspace = job.key.keyspace;
         if self.latest[0].is_some_and(|(latest, _)| latest != keyspace) {
@@ -71,13 +70,13 @@ impl Turns {
         self.lines.entry(keyspace).or_insert_with(new)
     }
 
-    /// Whether another keyspace has written lately.
+    /// Whether a keyspace other than `keyspace` has written within [`BUSY_WINDOW`].
     fn has_others(&self, now: Instant, keyspace: KeyspaceId) -> bool {
         let others = self.latest.iter().flatten().filter(|(latest, _)| *latest != keyspace);
         others.map(|(_, at)| *at).any(|at| now < at + BUSY)
     }
 
-    /// The writes whose turn it is.
+    /// Removes and returns the queued writes that go into the next commit.
     pub(super) fn due(&mut self, now: Instant) -> Vec<WriteJob> {
         let waits = |line: &Line| !line.waiting.is_empty();
         let mut order: Vec<(Instant, KeyspaceId)> =
@@ -99,17 +98,17 @@ impl Turns {
         due
     }
 
-    /// When a keyspace may have a turn; `None`: none waits.
+    /// The earliest time at which a queued write is due. `None` if no write is queued.
     pub(super) fn wake(&self) -> Option<Instant> {
         self.lines.values().filter(|line| !line.waiting.is_empty()).map(|line| line.rest_until).min()
     }
 
-    /// The number of the oldest write that waits.
+    /// The arrival number of the oldest queued write.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.lines.values().filter_map(|line| line.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
 
-    /// These writes were committed, and the plugins took so long for them.
+    /// Updates the cost estimates and pauses after a commit of `writes`. `took` is the time that each plugin ran.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
         let mut of_code: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut of_both: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();
@@ -125,7 +124,7 @@ impl Turns {
                 continue;
             }
             let line = self.line(now, keyspace);
-            // It follows a higher cost at once, and a lower one step by step.
+            // The estimate rises immediately, but falls by at most half per commit.
             line.cost = each.max(line.cost / 2);
             line.used = now;
             line.rest_until = if all < LONG { now } else { now + (all * REST).min(REST_MAX) };
@@ -134,7 +133,7 @@ impl Turns {
     }
 }
 
-/// Time that each plugin has taken.
+/// The time that each plugin has run.
 pub(super) type Costs = BTreeMap<ResolverHash, Duration>;
 
 #[cfg(test)]
@@ -168,8 +167,8 @@ mod tests {
         }
     }
 
-    /// Writes of the slow keyspace that are done within a second, if each costs so much and enough of them wait, and
-    /// the longest time that they take in one commit.
+    /// Simulates one second with a backlog of writes that each take `cost`. Returns the number of writes committed, and
+    /// the longest plugin time of one commit.
     fn served(cost: Duration, with_others: bool) -> (usize, Duration) {
         let begin = Instant::now();
         let (mut turns, mut now, mut served, mut longest) = (Turns::default(), begin, 0, Duration::ZERO);
@@ -178,7 +177,7 @@ mod tests {
                 assert!(turns.take(now, arrival, write(SLOW, Role::Settler)).is_none());
             }
             if with_others {
-                assert!(turns.take(now, 0, write(PLAIN, Role::Resolver)).is_some(), "it never waits for a turn");
+                assert!(turns.take(now, 0, write(PLAIN, Role::Resolver)).is_some(), "a plain write is not queued");
             }
             let due = turns.due(now).len();
             let took = cost * due as u32;
@@ -189,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_plugin_takes_a_fifth_of_the_time_that_others_need() {
+    fn a_slow_plugin_gets_a_fifth_of_the_time_while_other_keyspaces_write() {
         let (served, longest) = served(Duration::from_micros(500), true);
         assert!((350..=450).contains(&served) && longest <= SLICE, "{served} writes, {longest:?}");
         let (served, longest) = self::served(Duration::from_millis(10), true);
@@ -197,13 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn alone_it_may_take_all_of_it() {
+    fn a_slow_plugin_gets_all_the_time_if_no_other_keyspace_writes() {
         let (served, longest) = served(Duration::from_micros(500), false);
         assert!(served > 1_800 && longest <= SLICE_ALONE, "{served} writes, {longest:?}");
     }
 
     #[test]
-    fn what_arrived_first_is_known_and_no_keyspace_rests_in_a_node_that_stops() {
+    fn the_oldest_write_is_tracked_and_draining_skips_the_pause() {
         let (mut turns, now) = (Turns::default(), Instant::now());
         assert!(turns.take(now, 0, write(PLAIN, Role::Resolver)).is_some());
         turns.take(now, 7, write(SLOW, Role::DataType));

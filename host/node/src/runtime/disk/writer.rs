@@ -1,4 +1,4 @@
-//! The thread that writes: it gathers jobs, and commits them as one batch.
+//! The writer thread, which does group commit: it collects the queued jobs and commits them as one batch.
 
 use super::parts::{DiskParts, total_if_doubled};
 use super::turns::{Costs, Turns};
@@ -19,19 +19,19 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Jobs that one commit takes at most.
+/// The most jobs in one commit.
 const GROUP_JOBS_MAX: usize = 512;
-/// Bytes of values after which a commit takes no further job.
+/// A commit takes no further job once its values reach this size.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// After this time the next writes come first, whatever else there is to do.
+/// After maintenance jobs have run for this long, the writer thread returns to the writes.
 const CHORES_TIME: Duration = Duration::from_millis(2);
-/// While clients write, the rest after them is so many times as long.
+/// While clients are writing, maintenance pauses for this multiple of the time that it just ran.
 const CHORES_REST: u32 = 3;
 
-/// Versions that resolvers left beside each other since the start.
+/// The number of siblings that were kept because a resolver failed, since the start of the process.
 static UNSETTLED: AtomicU64 = AtomicU64::new(0);
 
-/// Runs until the node stops.
+/// The main loop of the writer thread. Runs until the node stops.
 pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     let meter = Meter::new(parts);
     let (mut waiting, mut turns, mut arrived) = (VecDeque::new(), Turns::default(), 0);
@@ -49,7 +49,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
                 Ok(handed) => waiting.extend(handed),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
-                // Nobody is left for whom to rest.
+                // The node is stopping, so there are no clients to pause for.
                 Err(RecvTimeoutError::Disconnected) => (turns.hurries, rest_until) = (true, Instant::now()),
             }
         }
@@ -67,7 +67,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
             }
         }
         writes.extend(turns.due(Instant::now()));
-        // Requests wait for the writes, and for hints only where a sloppy write counts on them.
+        // Writes are committed first, because requests wait for them. Only sloppy writes wait for hints.
         let clients_write = writes.iter().any(|job| job.fresh);
         if !(commit(parts, &meter, &mut turns, writes) && commit_hints(parts, hints)) {
             return;
@@ -83,8 +83,11 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     }
 }
 
-/// Does some of the chores, in the order in which they came: there may be hundreds of them, and writes come between.
-/// What was written before a flush is committed by then: a chore waits for `oldest`, a write that came before it.
+/// Runs maintenance jobs in arrival order for one time slice. Hundreds may be queued, and writes must not wait for all
+/// of them. Returns false if the writer must stop.
+///
+/// `oldest` is the arrival number of the oldest uncommitted write. Later jobs wait for that write, so a flush covers
+/// every write that arrived before it.
 fn do_chores(parts: &DiskParts, chores: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + CHORES_TIME;
     while let Some((_, chore)) = chores.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -109,8 +112,8 @@ fn value_bytes(job: &Job) -> usize {
     }
 }
 
-/// What is there already, and written again with a job. Where versions stay beside each other, or are merged, that may
-/// be much more than what comes.
+/// The size of the stored versions that a write rewrites, if the metadata cache has them. With siblings or merged
+/// values, this can far exceed the size of the new value.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {
@@ -120,8 +123,8 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     known.map_or(0, |known| known.rows.iter().map(|row| row.size as usize).sum())
 }
 
-/// Commits a group of writes and says what came of it. False when the node stops, or when there is nothing to go on
-/// with.
+/// Commits a group of writes and sends their results to the event loop. Returns false if the node is stopping or the
+/// store has failed permanently.
 fn commit(parts: &DiskParts, meter: &Meter<'_>, turns: &mut Turns, group: Vec<WriteJob>) -> bool {
     if group.is_empty() {
         return true;
@@ -152,7 +155,7 @@ fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
     parts.report(group.into_iter().zip(outcomes).map(done).collect())
 }
 
-/// The plugins of keyspaces, and how long each of them has taken.
+/// Wraps the resolvers and data types, and measures how long each plugin runs.
 struct Meter<'a> {
     resolve: &'a dyn Resolve,
     types: &'a dyn DataTypes,
@@ -164,7 +167,7 @@ impl<'a> Meter<'a> {
         Self { resolve: &*parts.resolve, types: &*parts.types, took: Mutex::default() }
     }
 
-    /// What they have taken since this was last asked.
+    /// Returns the time that each plugin has run, and resets the measurements.
     fn take(&self) -> Costs {
         take(&mut *self.took.lock().unwrap_or_else(PoisonError::into_inner))
     }

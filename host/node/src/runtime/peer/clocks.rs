@@ -1,14 +1,14 @@
-//! What a frame says of its sender's clocks, also to releases that know only one of them.
+//! Encodes the sender's hybrid clock and wall clock in a frame, compatibly with releases that read only one clock.
 
 use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// A hybrid clock this far ahead of the wall clock still passes for it, milliseconds: half of what nodes allow by
-/// default between two clocks.
+/// Older releases take the `clock` field for the wall clock, so it holds the hybrid clock only if that is at most this
+/// far ahead. The value is half of the default limit on clock offsets.
 const NEAR_MS: u64 = 250;
 
-/// A frame that leaves now.
+/// Builds a frame with the sender's current clocks.
 #[must_use]
 pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -> Frame {
     if hybrid.ms() <= wall_ms + NEAR_MS {
@@ -18,7 +18,7 @@ pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -
     }
 }
 
-/// What a frame that arrived says.
+/// Reads the sender's clocks from a received frame.
 #[must_use]
 pub fn from_wire(frame: &Frame) -> Clocks {
     let hybrid = Hlc(if frame.hybrid == 0 { frame.clock } else { frame.hybrid });
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_clocks_arrive_and_older_releases_see_a_right_one() {
+    fn both_clocks_round_trip_and_older_releases_see_a_correct_clock() {
         let wall_ms = 1_800_000_000_000;
         for ahead_ms in [0, NEAR_MS, NEAR_MS + 1, 7_200_000] {
             let clocks = Clocks { hybrid: Hlc::from_ms(wall_ms + ahead_ms).next(), wall_ms };
@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hybrid_clock_of_an_older_release_stands_for_its_wall_clock() {
+    fn the_hybrid_clock_of_an_older_release_is_used_as_its_wall_clock() {
         let hybrid = Hlc::from_ms(1_800_000_000_000).next();
         let frame = Frame { clock: hybrid.0, ..Frame::default() };
         assert_eq!(from_wire(&frame), Clocks { hybrid, wall_ms: 1_800_000_000_000 });

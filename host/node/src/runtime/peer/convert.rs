@@ -1,4 +1,5 @@
-//! `logic::message` to protobuf and back. A peer's nonsense is an error here and a count above.
+//! Converts the logic's messages to protobuf and back. Decoding rejects malformed messages, which the peer server
+//! counts.
 
 mod list;
 mod sync;
@@ -17,12 +18,11 @@ use mks_logic::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, Wri
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::{self as wire, PeerKey, PeerMessage, found, written};
 
-/// Bytes that a peer should not have sent.
+/// A peer sent an invalid message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a peer sent {0}")]
 pub struct Malformed(&'static str);
 
-/// The wire form of a message.
 #[must_use]
 pub fn to_wire(message: Message) -> PeerMessage {
     let (tag, body) = match message {
@@ -91,10 +91,10 @@ pub fn to_wire(message: Message) -> PeerMessage {
     PeerMessage { tag: tag.0, body: Some(body) }
 }
 
-/// The message behind its wire form; values share its bytes. Whatever `logic` indexes with was checked.
+/// Decodes a message without copying its values. Validates every number that the logic uses as an index.
 ///
 /// # Errors
-/// When it makes no sense.
+/// If the message is malformed.
 pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
     let tag = Tag(message.tag);
     match message.body.ok_or(Malformed("a message of an unknown kind"))? {
@@ -177,8 +177,8 @@ fn single(record: &Bytes) -> Result<(Version, Context), Malformed> {
     let record = Record::decode(record).map_err(|_| Malformed("a damaged version"))?;
     let (versions, past) = record.into_parts();
     let [version] = <[Version; 1]>::try_from(versions).map_err(|_| Malformed("not one version"))?;
-    // Only the disk of its coordinator gives a version its name.
-    if version.dot.counter == 0 { Err(Malformed("a version without a name")) } else { Ok((version, past)) }
+    // The coordinator allocates a version's dot in its local write, before it sends the version to a peer.
+    if version.dot.counter == 0 { Err(Malformed("a version without a dot")) } else { Ok((version, past)) }
 }
 
 fn key_to_wire(key: Key) -> PeerKey {
@@ -190,7 +190,7 @@ fn key_from_wire(key: Option<PeerKey>) -> Result<Key, Malformed> {
     Ok(Key { keyspace: KeyspaceId(keyspace), partition_key, sort_key })
 }
 
-/// The numbers are part of the contract between releases.
+/// The wire code of each refusal. The codes must not change between releases.
 const REFUSALS: [(Refused, u32); 13] = [
     (Refused::NotOwner, 1),
     (Refused::UnknownKeyspace, 2),
@@ -312,14 +312,14 @@ mod tests {
     }
 
     #[test]
-    fn every_message_survives_the_wire() {
+    fn every_message_round_trips() {
         for message in samples() {
             assert_eq!(from_wire(to_wire(message.clone())), Ok(message));
         }
     }
 
     #[test]
-    fn nonsense_is_an_error() {
+    fn a_malformed_message_is_rejected() {
         for body in [
             None,
             Some(Body::Written(wire::Written { outcome: None })),

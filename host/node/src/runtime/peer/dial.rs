@@ -1,4 +1,4 @@
-//! A connection to another node, and signed calls over it.
+//! A gRPC connection to another node, which signs its calls with the cluster key.
 
 use super::trust::challenge_of;
 use super::{CONNECT_TIMEOUT, FRAME_BYTES_LIMIT, Trust};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-/// It connects when it is used, and again after a failure.
+/// A channel to a peer that connects on first use, and reconnects after a failure.
 #[derive(Clone, Debug)]
 pub(super) struct Dialed {
     pub(super) client: PeerClient<Channel>,
@@ -20,7 +20,7 @@ pub(super) struct Dialed {
 }
 
 impl Dialed {
-    /// A node that is gone without a word, as after a power cut, is noticed within seconds.
+    /// Creates the channel. Keep-alive pings detect within seconds that a peer has vanished, as after a power cut.
     pub(super) fn new(address: &str, trust: Trust) -> Result<Self, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
@@ -38,7 +38,7 @@ impl Dialed {
         Ok(Self { client, trust, challenge: Arc::default() })
     }
 
-    /// A request with the response to the latest challenge.
+    /// Builds a request that carries the response to the peer's latest challenge.
     pub(super) fn signed<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         self.trust.sign(request.metadata_mut(), &self.challenge.load());
@@ -63,12 +63,12 @@ impl Dialed {
     }
 }
 
-/// The innermost cause: "connection refused" says more than "transport error".
+/// The root cause of a failed call: "connection refused" is more useful than "transport error".
 pub(super) fn reason(status: &Status) -> String {
     if status.code() == Code::Unimplemented {
         return "the port is not a peer port (listen.peer); it may be the port for clients".to_owned();
     }
-    // A node that answers says it in its own words.
+    // A status without a source came from the peer, and its message is the reason.
     let Some(mut error) = status.source() else { return status.message().to_owned() };
     while let Some(source) = error.source() {
         error = source;

@@ -1,5 +1,5 @@
-//! A client's request on its way to a node that owns the key, and the reply on its way back. Nothing is lost: the
-//! client hears the same whichever node it asked.
+//! Encodes a client request that is forwarded to an owner of its key, and the owner's reply. The encoding is lossless,
+//! so a client gets the same reply through any node.
 
 use super::span::{span_from_wire, span_to_wire};
 use bytes::Bytes;
@@ -26,12 +26,12 @@ use mks_proto::v1::{
 };
 use prost::Message;
 
-/// A peer sent bytes that are no request or no reply.
+/// A peer sent bytes that are not a valid request or reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a forwarded message is malformed: {0}")]
 pub struct Malformed(String);
 
-/// The byte form of a request for [`decode_request`].
+/// Encodes a request for [`decode_request`].
 #[must_use]
 pub fn encode_request(request: &Request) -> Bytes {
     let operation = match &request.operation {
@@ -77,10 +77,10 @@ pub fn encode_request(request: &Request) -> Bytes {
     wire.encode_to_vec().into()
 }
 
-/// The request behind `bytes`; keys and values share them.
+/// Decodes a request without copying its keys and values.
 ///
 /// # Errors
-/// When the bytes are no request.
+/// If the bytes are not a valid request.
 pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
     let wire = ForwardedRequest::decode(bytes).map_err(undecodable)?;
     let operation =
@@ -130,16 +130,16 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
     })
 }
 
-/// The byte form of a reply for [`decode_reply`].
+/// Encodes a reply for [`decode_reply`].
 #[must_use]
 pub fn encode_reply(reply: &Reply) -> Bytes {
     wire_reply(reply).encode_to_vec().into()
 }
 
-/// The reply behind `bytes`; values share them.
+/// Decodes a reply without copying its values.
 ///
 /// # Errors
-/// When the bytes are no reply.
+/// If the bytes are not a valid reply.
 pub fn decode_reply(bytes: Bytes) -> Result<Reply, Malformed> {
     reply(ForwardedReply::decode(bytes).map_err(undecodable)?)
 }
@@ -228,7 +228,7 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // Earlier releases take it for any other timeout.
+        // Older releases decode this error as an ordinary timeout.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
@@ -313,7 +313,7 @@ fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {
     bytes.map(Context::from_bytes).transpose().map_err(|error| Malformed(error.to_string()))
 }
 
-/// Things whose size is limited, as [`OpError::TooLarge`] names them.
+/// The possible values of `what` in [`OpError::TooLarge`].
 const MEASURED: [&str; 8] = [
     "the partition key",
     "the sort key",
@@ -325,12 +325,12 @@ const MEASURED: [&str; 8] = [
     "the question",
 ];
 
-/// The name as a constant: a peer's string can't become one without leaking memory.
+/// Maps a peer's string to the equal constant. Making the string itself `'static` would leak memory.
 fn measured(what: &str) -> &'static str {
     MEASURED.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// In the order of their numbers on the wire.
+/// The index of each variant is its wire code.
 const SHOWS: [Show; 4] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count];
 
 fn wire_show(show: Show) -> u32 {

@@ -1,4 +1,4 @@
-//! Our stream to one peer: connects, and connects again, for as long as the peer is a member.
+//! This node's outgoing stream to one peer. The stream reconnects for as long as the peer is a member.
 
 use super::dial::{Dialed, reason};
 use super::{MESSAGE_BYTES_MAX, Trust, clocks, convert};
@@ -20,15 +20,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
-/// Messages of one frame at most.
+/// The most messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
-/// Bytes after which a frame takes no further message.
+/// A frame takes no further message once it has reached this size.
 const FRAME_BYTES: usize = 1 << 20;
-/// Messages that wait for one peer at most; what is beyond is dropped, like anything on a network.
+/// The most messages that are queued for one peer. Further messages are dropped, as a network could drop them.
 const OUTBOX_MESSAGES_MAX: usize = 65_536;
-/// How often a frame is sent when there is nothing to say: it carries the clock, and shows that the peer is there.
+/// How often an idle link sends an empty frame. The frame carries the clock and serves as a heartbeat.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
-/// How often the log says why a peer can't be reached, such as a certificate that it refuses.
+/// How often a link logs why it can't connect, for example because the peer rejects the certificate.
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_LAST: Duration = Duration::from_secs(1);
@@ -36,19 +36,18 @@ const RETRY_LAST: Duration = Duration::from_secs(1);
 /// What every link of a node shares.
 #[derive(Clone, Debug)]
 pub struct LinkParts {
-    /// Signs our calls.
+    /// Signs this node's calls.
     pub trust: Trust,
-    /// Frames are counted here.
     pub metrics: Arc<Metrics>,
-    /// Where it is said that a link is up or down.
+    /// Notifies the event loop when a link connects or breaks.
     pub events: mpsc::Sender<Event>,
-    /// Stamps our frames.
+    /// Provides the clock readings in each frame.
     pub clock: Arc<NodeClock>,
-    /// Bytes of values that wait for one peer at most. A single message may be larger.
+    /// The most bytes of values that are queued for one peer. A single message may be larger.
     pub outbox_bytes_max: usize,
 }
 
-/// The outbox of one peer, and the task that empties it. Dropping it ends the stream.
+/// The outbox for one peer, and the task that sends its messages. Dropping the link closes the stream.
 #[derive(Debug)]
 pub struct Link {
     address: String,
@@ -61,7 +60,7 @@ pub struct Link {
 /// A message, and its span if it is traced.
 type Queued = (Message, Option<Parent>);
 
-/// What lies in an outbox; the queue itself has no bound of its own.
+/// The size of an outbox. It is tracked here because the channel itself is unbounded.
 #[derive(Debug, Default)]
 struct Load {
     messages: AtomicUsize,
@@ -84,19 +83,18 @@ impl Link {
         Self { address, outbox, load, bytes_max, task }
     }
 
-    /// Where the peer was when the link was started.
+    /// The peer's address at the time the link was started.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Puts a message into the outbox. False when it is full, or the message larger than the peer would take: it is
-    /// dropped.
+    /// Queues a message. Drops it and returns false if the outbox is full or the message exceeds the peer's size limit.
     #[must_use]
     pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = weight(&message);
         if bytes > MESSAGE_BYTES_MAX {
-            // It would break the stream for all others, again whenever somebody asks for it.
+            // Sending the message would break the stream for all other messages, and would do so again on every retry.
             tracing::warn!(
                 address = self.address,
                 bytes,
@@ -151,7 +149,7 @@ fn weight(message: &Message) -> usize {
     }
 }
 
-/// Connects, serves, and starts over, with a pause that doubles while nobody answers.
+/// Connects to the peer and reconnects after each failure, with exponential backoff.
 async fn keep(
     peer: NodeId,
     address: String,
@@ -169,7 +167,7 @@ async fn keep(
                 return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
             }
         };
-        // A stream can't be sent twice, so a small call fetches the challenge.
+        // A streaming request can't be repeated, so a small unary call fetches the challenge first.
         let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
         match dialed.call(status, |mut client, request| async move { client.control(request).await }).await {
             Ok(_) => {
@@ -189,7 +187,7 @@ async fn keep(
     }
 }
 
-/// One connection, from the first frame to the break.
+/// Sends frames over one connection until it breaks.
 async fn serve(
     peer: NodeId,
     mut dialed: Dialed,
@@ -198,7 +196,8 @@ async fn serve(
     load: &Arc<Load>,
 ) -> Result<(), tonic::Status> {
     let mut queue = Arc::clone(queue).lock_owned().await;
-    // What waited for the last connection is not wanted any more: whoever still waits asks again when the link is up.
+    // Discard the messages that were queued for the previous connection. The logic resends its outstanding requests
+    // when the link is up.
     while let Ok((message, _)) = queue.try_recv() {
         load.took(&message);
     }
@@ -215,7 +214,7 @@ async fn serve(
     ended.map(drop)
 }
 
-/// Frames of whatever lies in the queue; an empty one when nothing did for a while.
+/// Batches the queued messages into frames. Yields an empty frame as a heartbeat while the queue is empty.
 fn frames(
     mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Queued>>,
     load: Arc<Load>,
@@ -299,10 +298,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_no_peer_would_take_is_dropped_and_the_rest_is_sent() {
+    async fn an_oversized_message_is_dropped_and_the_largest_value_is_queued() {
         let (events, _events) = mpsc::channel(1);
         let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
-        // Nobody listens there; what is sent waits.
+        // No server listens at this address, so messages stay in the outbox.
         let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };
         let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
         let viewed = |bytes: usize| {

@@ -1,7 +1,7 @@
-//! Streams between nodes: one long-lived gRPC stream for each ordered pair, carrying batches of messages.
+//! The transport between nodes: one long-lived gRPC stream for each ordered pair, which carries batches of messages.
 //!
-//! A frame is whatever lies in the outbox when the wire is free, never a wait. The pump gets whole frames; the codec
-//! between protobuf and `logic::message` is in `convert`.
+//! A frame holds the messages that are in the outbox when the stream can send. The sender never waits to fill a frame.
+//! The event loop receives whole frames. `convert` translates between protobuf and the logic's messages.
 
 pub mod clocks;
 mod span;
@@ -21,14 +21,14 @@ pub use wire::PeerWire;
 
 use std::time::Duration;
 
-/// Longest frame that a node takes; a longer one breaks the stream.
+/// The largest frame that a node accepts. A larger frame breaks the stream.
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
-/// What a frame may hold beside the values of its last message: those of the messages before it (1 MiB), and the keys,
-/// the pasts and the names of all of them (256 messages with two keys of 16 KiB each).
+/// The space in a frame for everything except the values of its last message. It covers the earlier values (1 MiB), and
+/// the keys, causal contexts and dots of 256 messages (two keys of 16 KiB each).
 const FRAME_REST_BYTES: usize = 16 << 20;
-/// Bytes of values in one message at most: with them the largest frame is still one that is taken.
+/// The most bytes of values in one message, chosen so that the largest frame stays within [`FRAME_BYTES_LIMIT`].
 const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_REST_BYTES;
-/// Longest value that can travel between nodes, bytes. A message has little more: see `link`.
+/// The largest value that nodes can send to each other. It leaves 1 MiB for the rest of the message.
 pub const VALUE_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Sends random bytes to the address, and looks for them at the port. Only for a port that is not served yet: it closes
-/// the connections that wait there, and other nodes connect again.
+/// Sends random bytes to `address`, and checks whether they arrive at `port`. Use this only before the port is served:
+/// it closes the pending connections, so other nodes have to reconnect.
 pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
     matches!(tokio::time::timeout(WAIT, probe(port, address)).await, Ok(Ok(())))
 }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_is_known_under_another_name_and_a_silent_one_is_not_taken_for_it() {
+    async fn the_own_port_is_recognized_by_an_alias_and_another_port_is_not() {
         let (own, other) =
             (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let _another_node = TcpStream::connect(own.local_addr().unwrap()).await.unwrap();

@@ -1,4 +1,5 @@
-//! The peer port: takes frames from other nodes to the pump, and control calls to the epoch log.
+//! The server on the peer port. It passes frames from other nodes to the event loop, and control calls to the epoch
+//! log.
 
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
@@ -27,13 +28,13 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Answers control calls: the epoch log behind a seam, so that this module knows nothing of Raft.
+/// Handles control calls. The epoch log implements this trait, so that this module does not depend on Raft.
 pub trait ControlPlane: Send + Sync + 'static {
-    /// Answers one call of a node that knows the cluster key.
+    /// Handles one call from an authenticated node.
     fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
 }
 
-/// One piece of a component.
+/// The largest piece of a plugin component in one response.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// A control call that takes longer is of no use to its caller.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,12 +43,12 @@ struct PeerService {
     handle: Handle,
     events: mpsc::Sender<Event>,
     control: Arc<dyn ControlPlane>,
-    /// Somebody takes the events.
+    /// True once the event loop is receiving events.
     runs: watch::Receiver<bool>,
     stopping: Stopping,
 }
 
-/// Serves the peer port until the node stops. Frames are read once `runs` says that somebody takes the events.
+/// Serves the peer port until the node stops. Frames are read only after `runs` shows that the event loop has started.
 pub async fn serve(
     listener: TcpListener,
     trust: Trust,
@@ -61,7 +62,7 @@ pub async fn serve(
     let service = PeerServer::new(service)
         .max_decoding_message_size(FRAME_BYTES_LIMIT)
         .max_encoding_message_size(FRAME_BYTES_LIMIT);
-    // Before a byte of the message is read: it may be large.
+    // Authenticate the caller before reading its message, which may be large.
     let (guarded, security) = (Arc::clone(&metrics), Arc::clone(&trust.security));
     let service = InterceptedService::new(service, move |mut request: Request<()>| {
         let connection: &Arc<Connection> = request.extensions().get().ok_or_else(unauthenticated)?;
@@ -74,12 +75,13 @@ pub async fn serve(
         Ok(request)
     });
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
-    // Members are few and have shown the key, and what one of them is refused would break its stream.
+    // No memory limit applies: members are few and authenticated, and rejecting a frame would break the member's
+    // stream.
     let intake = Intake::new(usize::MAX);
     serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
 }
 
-/// Who calls, as the cluster key says.
+/// The authenticated node that sent the request.
 fn sender<T>(request: &Request<T>) -> Result<NodeId, Status> {
     request.extensions().get().copied().ok_or_else(unauthenticated)
 }
@@ -97,10 +99,10 @@ impl Peer for PeerService {
         let (metrics, events, stopping) =
             (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
         let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
-        // The caller sees the end of this stream when we stop reading its own.
+        // The response stream carries no frames. It ends when this node stops reading, which notifies the caller.
         let ended = stream::once(async move {
             let taken = async {
-                // What comes before lies with its sender, or it would all gather here.
+                // Until the event loop runs, frames stay with the sender. Otherwise they would pile up on this node.
                 let runs = runs.wait_for(|runs| *runs).await.is_ok();
                 if runs { take_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
             };

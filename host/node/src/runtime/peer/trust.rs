@@ -1,9 +1,11 @@
-//! How a node proves to another one that it has the cluster key: challenge and response.
+//! Challenge-response authentication, by which a node proves to another node that it has the cluster key.
 //!
-//! The called node refuses the first call of a connection, and sends a random challenge. All further calls carry a MAC
-//! over it, which fits no other connection. So a recording is useless. Only TLS stops an attacker who changes traffic.
+//! The called node rejects the first call on a connection and returns a random challenge. Every further call carries a
+//! MAC of the challenge, which is valid only on that connection. This prevents replay attacks. Only TLS stops an
+//! attacker who modifies traffic.
 //!
-//! The first release sends and expects a constant. Nodes send and accept that too, until [`ACCESS_LEVEL`].
+//! The first release sends and expects a constant proof. Nodes also send and accept that proof until the cluster
+//! reaches [`ACCESS_LEVEL`].
 
 use crate::format::keys::ClusterKeys;
 use crate::security::{Connection, Security};
@@ -16,25 +18,27 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 const FROM: &str = "mks-node";
-/// Whom a stream is for. Its address may be another node's by now. The first release neither sends nor checks it.
+/// The header with the intended receiver, whose address another node may have taken over. The first release neither
+/// sends nor checks this header.
 const TO: &str = "mks-to";
-/// The constant of the first release.
+/// The header with the constant proof of the first release.
 const PROOF: &str = "mks-proof";
-/// In a refusal: the challenge of the connection. In a call: the challenge that the caller answers, at first none.
+/// In a rejection, this header holds the connection's challenge. In a call, it holds the challenge that the caller
+/// responds to, and is empty at first.
 const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
 
-/// Signs calls to other nodes, and checks theirs.
+/// Signs outgoing peer calls and verifies incoming ones.
 #[derive(Clone, Debug)]
 pub struct Trust {
     me: NodeId,
-    /// Whom outgoing calls are for, if only that node may take them.
+    /// The only node that may accept the outgoing calls, if any.
     pub(super) to: Option<NodeId>,
     keys: ClusterKeys,
     pub(super) security: Arc<Security>,
 }
 
-/// With an empty challenge this is the constant of the first release.
+/// The response to a challenge. An empty challenge gives the constant proof of the first release.
 fn mac(key: &[u8; 32], from: NodeId, challenge: &str) -> Hash {
     blake3::Hasher::new_keyed(key).update(&from.0.to_be_bytes()).update(challenge.as_bytes()).finalize()
 }
@@ -49,13 +53,13 @@ fn put(metadata: &mut MetadataMap, name: &'static str, text: &str) {
     }
 }
 
-/// The challenge with which a node has refused a call. The call had no effect.
+/// The challenge in a rejected call's status, if any. Such a call had no effect.
 pub(super) fn challenge_of(status: &Status) -> Option<&str> {
     text(status.metadata(), CHALLENGE)
 }
 
 impl Trust {
-    /// Trust between all nodes that have the cluster key.
+    /// Trusts every node that has the cluster key.
     #[must_use]
     pub fn new(me: NodeId, keys: &ClusterKeys, security: Arc<Security>) -> Self {
         Self { me, to: None, keys: keys.derive("my-key-store 1 peer stream proof"), security }
@@ -66,7 +70,7 @@ impl Trust {
         Self::new(NodeId(node), &[7; 32].into(), Security::of_test(node))
     }
 
-    /// The same trust for calls that only `node` may take.
+    /// Returns a copy whose calls only `node` may accept.
     #[must_use]
     pub fn to(&self, node: NodeId) -> Self {
         Self { to: Some(node), ..self.clone() }
@@ -91,7 +95,8 @@ impl Trust {
         }
     }
 
-    /// The node that calls, if it has the key, has its own certificate, and means this node.
+    /// Verifies an incoming call and returns the caller's id. The caller must have the cluster key, address this node,
+    /// and present its own certificate if it uses TLS.
     pub(super) fn check(&self, connection: &Connection, metadata: &MetadataMap) -> Result<NodeId, Status> {
         if text(metadata, CHALLENGE).is_some_and(|answered| answered != connection.challenge()) {
             let mut status = Status::unauthenticated("answer the challenge of this connection");
@@ -167,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_fits_one_connection_one_sender_one_receiver_and_one_key() {
+    fn a_response_is_bound_to_its_connection_sender_receiver_and_key() {
         let (caller, called) = (upgraded(1).to(NodeId(2)), upgraded(2));
         let (first, second) = (connection(&called), connection(&called));
         let refusal = called.check(&first, &signed(&caller, "")).unwrap_err();
@@ -185,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_constant_of_the_first_release_counts_until_all_members_are_upgraded() {
+    fn the_first_releases_proof_is_accepted_until_all_members_are_upgraded() {
         let key = blake3::derive_key("my-key-store 1 peer stream proof", &[7; 32]);
         let mut old = MetadataMap::new();
         put(&mut old, FROM, "1");
@@ -197,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn over_tls_the_key_counts_only_with_the_callers_own_valid_certificate() {
+    fn over_tls_a_caller_also_needs_its_own_valid_certificate() {
         let called = upgraded(2);
         let check = |name, key| {
             let mut connection = connection(&called);

@@ -1,4 +1,4 @@
-//! Control calls to other nodes, one channel for each address.
+//! Unary calls to other nodes, with one cached channel per address: control calls, plugin downloads and status reports.
 
 use super::dial::{Dialed, reason};
 use super::{Trust, own_port};
@@ -16,14 +16,14 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::Code;
 
-/// How long a piece of a component may take.
+/// The timeout for fetching one piece of a plugin component.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a diagnosis waits for another node.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Addresses whose channels are kept at most; members are far fewer.
+/// The most cached channels. A cluster has far fewer members.
 const CHANNELS_MAX: usize = 1_024;
 
-/// See [`Wire`]. Channels connect when they are used and again after a failure.
+/// Implements [`Wire`] over gRPC. A channel connects on first use, and reconnects after a failure.
 #[derive(Debug)]
 pub struct PeerWire {
     trust: Trust,
@@ -33,13 +33,12 @@ pub struct PeerWire {
 }
 
 impl PeerWire {
-    /// A wire of a node that holds the cluster key.
     #[must_use]
     pub fn new(trust: Trust) -> Self {
         Self { trust, channels: Mutex::new(BTreeMap::new()), own_port: Weak::new() }
     }
 
-    /// The same, and it recognises the addresses of this port.
+    /// Lets [`Wire::is_own`] recognize the addresses that lead to `own_port`.
     pub(crate) fn beside(self, own_port: &Arc<TcpListener>) -> Self {
         Self { own_port: Arc::downgrade(own_port), ..self }
     }
@@ -84,7 +83,7 @@ impl Wire for PeerWire {
             answer.map(|answer| answer.body).map_err(|status| match status.code() {
                 Code::FailedPrecondition | Code::Unauthenticated => WireError::Refused(status.message().to_owned()),
                 Code::DeadlineExceeded | Code::Cancelled => WireError::Timeout,
-                // Nobody listens there, or nobody who knows such calls.
+                // No server listens at the address, or the server is not a peer port.
                 Code::Unavailable | Code::Unimplemented if was_not_sent(&status) => {
                     WireError::Unreachable { address: address.to_owned(), reason: reason(&status) }
                 }
@@ -128,7 +127,8 @@ impl Reports for PeerWire {
     }
 }
 
-/// A connection that breaks under a call gives the same code as one that never was; then it may have arrived.
+/// Whether the call certainly did not reach the peer. The status code alone does not show that: a connection that
+/// breaks during a call gives the same code as a failed connect.
 fn was_not_sent(status: &tonic::Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause.filter(|error| !error.is::<tonic::ConnectError>()) {
@@ -143,17 +143,17 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::time::sleep;
 
-    /// It takes 5 seconds; without asking whether the other side lives, a connection would stay for ever.
+    /// Keep-alive pings detect a dead peer in 5 seconds. Without them, the connection would stay open indefinitely.
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Who proposes something proposes it again only if it can't have arrived.
+    /// A proposal may be retried only if it can't have arrived.
     #[tokio::test]
-    async fn a_call_that_may_have_arrived_is_told_from_one_that_did_not() {
+    async fn a_call_is_reported_as_unreachable_only_if_it_was_not_sent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let wire = PeerWire::new(Trust::of_test(1));
         let call = || wire.call(&address, Kind::Status, Vec::new(), PATIENCE);
-        // It reads the call, and never answers a ping.
+        // This server accepts the connection and never answers a ping.
         let deaf = async {
             let _first = listener.accept().await.unwrap();
             std::future::pending::<()>().await;
@@ -167,8 +167,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_on_which_nobody_answers_is_given_up() {
-        // As after a power cut: connections stay open, and nothing comes.
+    async fn an_unresponsive_connection_is_replaced() {
+        // As after a power cut: connections stay open, but no data arrives.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap().to_string();
         let wire = PeerWire::new(Trust::of_test(1));

@@ -1,4 +1,4 @@
-//! Pages of records, between `logic` and protobuf.
+//! Converts page requests and pages of records to protobuf and back.
 
 use super::{Malformed, refused_from_wire, refused_to_wire};
 use crate::runtime::peer::span::{span_from_wire, span_to_wire};

@@ -1,5 +1,5 @@
-//! The words in which owners compare what they hold, to protobuf and back. Whatever the logic indexes with is checked
-//! here.
+//! Converts anti-entropy messages to protobuf and back. Decoding validates every number that the logic uses as an
+//! index.
 
 use super::{Malformed, key_from_wire, key_to_wire};
 use bytes::Bytes;
@@ -13,9 +13,9 @@ use mks_proto::v1 as wire;
 use mks_proto::v1::sync_answer::Answer;
 use mks_proto::v1::sync_ask::Ask;
 
-/// Longest part of a key that any config allows.
+/// The longest partition key or sort key that any configuration allows.
 const KEY_BYTES_MAX: usize = 16 << 10;
-/// Longest engine key: both parts, the first one escaped.
+/// The longest engine key, which holds the escaped partition key and the sort key.
 const ENGINE_KEY_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn ask_to_wire(table: TableDigest, ask: SyncAsk) -> wire::SyncAsk {
@@ -91,7 +91,7 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
         Answer::Same(_) => Ok(SyncAnswer::Same),
         Answer::Drift(_) => Ok(SyncAnswer::Drift),
         Answer::Sums(wire::SyncSums { sums }) if sums.len() == BUCKETS as usize => Ok(SyncAnswer::Sums(sums)),
-        Answer::Sums(_) => Err(Malformed("not one sum for each bucket")),
+        Answer::Sums(_) => Err(Malformed("not one digest for each bucket")),
         Answer::Lists(wire::SyncLists { lists, covered }) => {
             let lists = lists.into_iter().map(list_from_wire).collect::<Result<_, _>>()?;
             Ok(SyncAnswer::Lists { lists, covered })
@@ -103,7 +103,7 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
     }
 }
 
-/// The numbers are part of the contract between releases.
+/// The wire code of each age. The codes must not change between releases.
 const AGES: [(Age, u32); 4] = [(Age::Closed, 1), (Age::Previous, 2), (Age::Open, 3), (Age::Any, 4)];
 
 fn range_to_wire(range: Range) -> wire::SyncRange {
@@ -137,7 +137,7 @@ fn sketch_from_wire(sketch: wire::SyncSketch) -> Result<Sketch, Malformed> {
     let wire::SyncSketch { bucket, bits, sums } = sketch;
     let (bucket, bits) = (bucket_from_wire(bucket)?, bits_from_wire(bits)?);
     if sums.len() != 1 << bits {
-        return Err(Malformed("not one sum for each slice"));
+        return Err(Malformed("not one digest for each slice"));
     }
     Ok(Sketch { bucket, bits, sums })
 }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn every_word_of_a_comparison_survives_the_wire() {
+    fn every_anti_entropy_message_round_trips() {
         for ask in asks() {
             assert_eq!(ask_from_wire(ask_to_wire(TableDigest(8), ask.clone())), Ok(ask));
         }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_of_what_can_not_be_is_an_error() {
+    fn an_anti_entropy_message_with_invalid_fields_is_rejected() {
         let good = range_to_wire(RANGE);
         for range in [
             wire::SyncRange { partition: 1 << 16, ..good },

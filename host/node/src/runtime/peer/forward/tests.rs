@@ -1,4 +1,4 @@
-//! Forwarded requests and their replies arrive as they were sent.
+//! Tests that forwarded requests and their replies round-trip.
 
 use super::*;
 
@@ -46,7 +46,7 @@ fn requests() -> Vec<Request> {
         ..Request::new(Operation::Delete { key: some_key() })
     };
     let mut requests: Vec<_> = operations.map(Request::new).into();
-    // Zero is a choice, and not the same as none.
+    // An option set to zero must stay distinct from an unset option.
     requests.extend([chosen(Durability::Os, 0), chosen(Durability::Sync, u8::MAX)]);
     requests
 }
@@ -113,14 +113,14 @@ fn replies() -> Vec<Reply> {
 }
 
 #[test]
-fn a_request_arrives_as_it_was_sent() {
+fn every_request_round_trips() {
     for request in requests() {
         assert_eq!(decode_request(encode_request(&request)), Ok(request));
     }
 }
 
 #[test]
-fn a_reply_arrives_as_it_was_sent() {
+fn every_reply_round_trips() {
     for reply in replies() {
         assert_eq!(decode_reply(encode_reply(&reply)), Ok(reply));
     }
@@ -130,13 +130,13 @@ fn a_reply_arrives_as_it_was_sent() {
 fn a_value_is_shared_and_not_copied() {
     let bytes = encode_request(&requests().remove(0));
     let Ok(Request { operation: Operation::Put { value, .. }, .. }) = decode_request(bytes.clone()) else {
-        panic!("it was a put");
+        panic!("the first sample request is a put");
     };
     assert!(bytes.as_ptr_range().contains(&value.as_ptr()));
 }
 
 #[test]
-fn bytes_that_were_cut_or_changed_never_panic() {
+fn decoding_truncated_or_corrupt_bytes_never_panics() {
     let requests = requests().iter().map(encode_request).collect::<Vec<_>>();
     let replies = replies().iter().map(encode_reply).collect::<Vec<_>>();
     for bytes in requests.iter().chain(&replies) {
@@ -150,7 +150,7 @@ fn bytes_that_were_cut_or_changed_never_panic() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn a_malformed_request_or_reply_is_rejected() {
     let request = |wire: ForwardedRequest| decode_request(wire.encode_to_vec().into());
     let delete = || ForwardedRequest {
         operation: Some(WireOperation::Delete(PeerKey::default())),
