@@ -11,37 +11,37 @@ use mks_logic::protocol::request::Request;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Where a reply goes.
+/// Where the event loop sends the reply to a request.
 #[derive(Debug)]
 pub enum Waiter {
     /// One caller waits for one reply.
     One(oneshot::Sender<Reply>),
-    /// A session collects replies out of order under the client's own numbers.
+    /// A session collects replies in any order, and matches them by the client's operation ids.
     Session {
-        /// The client's number of the operation.
+        /// The client's id for the operation.
         id: u64,
-        /// What its reply's contexts are sealed with.
+        /// Signs the causal contexts in the reply.
         seals: Seals,
-        /// What its connection has not read.
+        /// Tracks the memory of the responses that the client has not read.
         unread: Arc<Unread>,
-        /// The session's outbox; its bound is the session's window.
+        /// The session's outbox. The session's window limits its length.
         replies: mpsc::UnboundedSender<SessionReply>,
     },
 }
 
-/// A reply that lies in a session until the client reads it.
+/// A reply that is queued in a session until the client reads it.
 #[derive(Debug)]
 pub struct SessionReply {
-    /// See [`Waiter::Session`].
+    /// The client's id for the operation.
     pub id: u64,
-    /// See [`Waiter::Session`].
+    /// Signs the causal contexts in the reply.
     pub seals: Seals,
-    /// With the room that it takes; a fault where there was none.
+    /// The reply with its memory reservation, or a fault if no memory was available.
     pub reply: Result<(Reply, Held), Fault>,
 }
 
 impl Waiter {
-    /// Delivers the reply; a waiter that went away is no error.
+    /// Delivers the reply, or drops it if the receiver is gone.
     pub fn answer(self, reply: Reply) {
         match self {
             Self::One(sender) => drop(sender.send(reply)),
@@ -53,40 +53,38 @@ impl Waiter {
     }
 }
 
-/// A request on its way to the pump.
+/// A client request for the event loop.
 #[derive(Debug)]
 pub struct Call {
-    /// What the client asks.
     pub request: Request,
-    /// Who waits.
     pub waiter: Waiter,
     /// The span of the request, if it is traced.
     pub trace: Option<Parent>,
 }
 
-/// An operator who wants everything equal now, on the way to the pump.
+/// An operator's request to run anti-entropy immediately.
 #[derive(Debug)]
 pub struct RepairCall {
-    /// Left out: all partitions that the node owns.
+    /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Told when it has begun: the figures of before, with what there is to do as `demanded`.
+    /// Receives the statistics from before the repair, once it has started. `demanded` is the number of pending
+    /// comparisons.
     pub started: oneshot::Sender<SyncFigures>,
 }
 
-/// An operator who wants to know now whether this node's disk holds what was written, on the way to the pump.
+/// An operator's request to scrub this node's disk immediately.
 #[derive(Debug)]
 pub struct ScrubCall {
-    /// Left out: all partitions that the node owns.
+    /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Told when it has begun: the figures of before, with the partitions there are to look at as `demanded`.
+    /// Receives the statistics from before the scrub, once it has started. `demanded` is the number of partitions to
+    /// check.
     pub started: oneshot::Sender<ScrubFigures>,
 }
 
-/// What operators ask of the pump.
+/// An operator's request for the event loop.
 #[derive(Debug)]
 pub enum OperatorCall {
-    /// Compare with the other owners.
     Repair(RepairCall),
-    /// Look at the disk.
     Scrub(ScrubCall),
 }

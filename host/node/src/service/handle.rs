@@ -1,4 +1,4 @@
-//! How the surfaces (gRPC, HTTP) talk to the one pump that runs the node's logic.
+//! The [`Handle`] through which the gRPC and HTTP handlers send requests to the event loop and read the node's state.
 
 use crate::cluster::epoch_log::EpochLog;
 use crate::cluster::plugins::Plugins;
@@ -26,67 +26,64 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Asks other nodes for their part of a diagnosis.
+/// Fetches the status reports of other nodes, for a diagnosis of the cluster.
 pub trait Reports: Send + Sync {
-    /// The report of the node at a peer address. The error is the reason, as text.
+    /// Fetches the report of the node at a peer address. The error is a human-readable reason.
     fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>>;
 }
 
-/// Facts about a node's installation, for the commands in its warnings.
+/// Settings that describe how this node is installed. Warnings use them to suggest commands to the operator.
 #[derive(Clone, Debug, Default)]
 pub struct Site {
-    /// See `node.data_dir`.
+    /// The setting `node.data_dir`.
     pub data_dir: PathBuf,
-    /// See `cluster.start_command`.
+    /// The setting `cluster.start_command`.
     pub start_command: String,
-    /// See `cluster.inspect_command`.
+    /// The setting `cluster.inspect_command`.
     pub inspect_command: String,
-    /// See `node.memory_bytes_max`.
+    /// The setting `node.memory_bytes_max`.
     pub memory_bytes_max: Option<u64>,
 }
 
-/// A running node, as its surfaces see it. Cheap to clone.
+/// The interface of a running node for the gRPC and HTTP handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// The bounds that requests are checked against.
+    /// The limits that requests are checked against.
     pub limits: Arc<Limits>,
-    /// Counters and histograms.
     pub metrics: Arc<Metrics>,
-    /// Whether they are shown on the HTTP port.
+    /// Whether the HTTP port serves the metrics.
     pub serves_metrics: bool,
-    /// Origins of web pages that may write, beside the node's own.
+    /// The origins of web pages that may write, in addition to the node's own origin.
     pub http_origins: Arc<Vec<String>>,
-    /// Clients that read whole keyspaces.
+    /// Limits the number and the read rate of scans and watches.
     pub scans: Arc<Scans>,
-    /// Requests that are still arriving, and answers that clients have not read.
+    /// Limits the memory of partly received requests, and of responses that clients have not read.
     pub intake: Arc<Intake>,
-    /// Cluster configuration: proposals and who leads.
+    /// Accepts proposals to change the cluster's configuration, and reports the current leader.
     pub epoch_log: Arc<dyn EpochLog>,
-    /// The latest state of the epoch log.
+    /// The latest cluster state from the epoch log.
     pub state: Arc<ArcSwap<State>>,
-    /// What the pump publishes a few times a second.
+    /// The status snapshot that the event loop publishes a few times per second.
     pub view: Arc<ArcSwap<PumpView>>,
-    /// Where it is installed.
     pub site: Arc<Site>,
-    /// Other nodes, for a diagnosis.
+    /// Fetches the status reports of other nodes.
     pub reports: Arc<dyn Reports>,
-    /// `None`: no endpoint for traces is configured.
+    /// `None` if no endpoint for traces is configured.
     pub tracer: Option<Tracer>,
-    /// Resolvers and data types that are part of this node.
+    /// The name, hash and role of each built-in resolver and data type.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
-    /// The plugins of this node.
     pub plugins: Arc<Plugins>,
-    /// Seals and opens context tokens.
+    /// Signs and verifies context tokens and session tokens.
     pub tokens: Arc<Tokens>,
     /// TLS, credentials, rate limits and the audit log.
     pub security: Arc<Security>,
-    /// The pump's front door; full means busy.
+    /// The queue of client requests to the event loop. While it is full, requests fail as busy.
     pub calls: mpsc::Sender<Call>,
-    /// Operators' way to the pump.
+    /// The queue of operator requests to the event loop.
     pub operators: mpsc::Sender<OperatorCall>,
-    /// Its start and its stop.
+    /// The progress of the node's startup and shutdown.
     pub lifecycle: Arc<Lifecycle>,
 }
 
@@ -97,22 +94,22 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// What turns contexts in the reply to this request into tokens.
+    /// Returns the signer that turns the causal contexts in the reply to `request` into tokens.
     #[must_use]
     pub fn seals(&self, request: &Request) -> Seals {
         Seals::of(&self.tokens, &self.state.load(), request)
     }
 
-    /// Asks and waits. The pump answers every request within its deadline.
+    /// Sends a request to the event loop and waits for the reply, which arrives within the request's deadline.
     ///
     /// # Errors
-    /// Those of the operation; [`OpError::Busy`] when the front door is full or the node is stopping. A write that was
-    /// under way when the node stopped is an [`OpError::Timeout`]: owners may have it.
+    /// If the operation fails, or [`OpError::Busy`] if the queue is full or the node is stopping. A write that was in
+    /// flight when the node stopped fails with [`OpError::Timeout`], because owners may have stored it.
     pub fn call(&self, request: Request) -> impl Future<Output = Reply> {
         self.call_traced(request, self.tracer.as_ref().and_then(|_| Parent::current()))
     }
 
-    /// As [`Self::call`], within a span.
+    /// Like [`Self::call`], with an explicit parent span.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
         let (sender, receiver) = oneshot::channel();
         let cut_off = self.cut_off(&request);
@@ -120,7 +117,7 @@ impl Handle {
         receiver.await.unwrap_or(Err(cut_off))
     }
 
-    /// What a client hears of a request that the pump took and never answered.
+    /// The error for a request that the event loop accepted but did not answer before it exited.
     fn cut_off(&self, request: &Request) -> OpError {
         if request.operation.reads() {
             return OpError::Busy { operations: 0 };
@@ -132,9 +129,9 @@ impl Handle {
         OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners: n, hints: 0 }
     }
 
-    /// Passes a call to the pump. Its waiter is answered exactly once, and at once if the queue is full.
+    /// Queues a call for the event loop. The call's waiter gets exactly one reply, immediately if the queue is full.
     pub fn submit(&self, call: Call) {
-        // The pump starts when the cluster is known: before that nobody would answer.
+        // The event loop starts only after the cluster has formed, so a call that is queued earlier would get no reply.
         if let Some((joined, expected)) = self.state.load().forming() {
             return call.waiter.answer(Err(OpError::Forming { joined, expected }));
         }
@@ -147,22 +144,23 @@ impl Handle {
         }
     }
 
-    /// Starts a comparison with every other owner: [`RepairCall::started`]. `None` when too many want that at the same
-    /// time, or the node is stopping.
+    /// Starts anti-entropy with every other owner, and returns the statistics described at [`RepairCall::started`].
+    /// Returns `None` if the operator queue is full or the node is stopping.
     pub async fn repair(&self, partition: Option<PartitionId>) -> Option<SyncFigures> {
         let (started, figures) = oneshot::channel();
         self.operators.try_send(OperatorCall::Repair(RepairCall { partition, started })).ok()?;
         figures.await.ok()
     }
 
-    /// Starts a look at this node's own records: [`ScrubCall::started`]. `None` as for [`Self::repair`].
+    /// Starts a scrub of this node's records, and returns the statistics described at [`ScrubCall::started`]. Returns
+    /// `None` if the operator queue is full or the node is stopping.
     pub async fn scrub(&self, partition: Option<PartitionId>) -> Option<ScrubFigures> {
         let (started, figures) = oneshot::channel();
         self.operators.try_send(OperatorCall::Scrub(ScrubCall { partition, started })).ok()?;
         figures.await.ok()
     }
 
-    /// The engine's figures; zeros until the store is open.
+    /// The storage engine's statistics. All are zero until the store is open.
     #[must_use]
     pub fn store_stats(&self) -> StoreStats {
         self.lifecycle.opened.get().map(|opened| opened.store.stats()).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! How many scans and watches a node serves, and how fast they read.
+//! Limits the number of concurrent scans and watches on a node, and throttles their reads.
 
 use mks_logic::model::limits::Limits;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// What may be read at once before a scan is held back.
+/// How far a scan may run ahead of its rate before it is throttled.
 const BURST: Duration = Duration::from_millis(100);
 
-/// All scans and watches of a node.
+/// The limits that all scans and watches of a node share.
 #[derive(Debug)]
 pub struct Scans {
     places: Places,
@@ -35,7 +35,7 @@ impl Places {
     }
 }
 
-/// The place of a scan or a watch; free again when dropped.
+/// The admission of one scan or watch. Dropping the slot releases it.
 #[derive(Debug)]
 pub struct Place {
     _taken: OwnedSemaphorePermit,
@@ -43,14 +43,13 @@ pub struct Place {
 }
 
 impl Place {
-    /// Returns when the next client finds no place.
+    /// Completes the next time that a client is rejected because no slot is free.
     pub(crate) async fn wanted(&self) {
         self.refused.notified().await;
     }
 }
 
 impl Scans {
-    /// As many, and as fast, as these limits allow.
     #[must_use]
     pub fn new(limits: &Limits) -> Arc<Self> {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
@@ -58,43 +57,44 @@ impl Scans {
         Arc::new(Self { places, places_max: limits.scans_max, watched, pace: Pace::new(rate) })
     }
 
-    /// A place for one more scan, until it is dropped.
+    /// Acquires a slot for a scan.
     ///
     /// # Errors
-    /// How many there are, if all are taken.
+    /// The total number of slots, if all are taken.
     pub fn enter(&self) -> Result<Place, usize> {
         self.places.take(1).ok_or(self.places_max)
     }
 
-    /// Room for a watch of this number of partitions, until it is dropped. `None`: there is none.
+    /// Acquires a slot for a watch of `partitions` partitions. `None` if that would exceed the limit of watched
+    /// partitions.
     #[must_use]
     pub fn watch(&self, partitions: u32) -> Option<Place> {
         self.watched.take(partitions)
     }
 
-    /// The rate that all scans, and all replays for watchers, share.
+    /// The throttle that all scans and all replays for watches share.
     #[must_use]
     pub const fn pace(&self) -> &Pace {
         &self.pace
     }
 }
 
-/// Bytes per second.
+/// Limits a read rate, in bytes per second.
 #[derive(Debug)]
 pub struct Pace {
     rate: Option<u64>,
-    /// When what was read so far may have been read.
+    /// The time at which the bytes read so far are within the rate.
     due: Mutex<Instant>,
 }
 
 impl Pace {
-    /// `None`: as fast as it goes.
+    /// A `rate` of `None` means unlimited.
     #[must_use]
     pub fn new(rate: Option<u64>) -> Self {
         Self { rate, due: Mutex::new(Instant::now()) }
     }
 
-    /// Waits until this has been read no faster than it may be.
+    /// Counts `bytes` as read, and sleeps for as long as the rate requires.
     pub async fn read(&self, bytes: u64) {
         if let Some(due) = self.due(Instant::now(), bytes) {
             sleep_until(due - BURST).await;
@@ -122,9 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_free_again_when_its_scan_ends() {
+    fn a_slot_is_released_when_its_scan_ends() {
         let scans = Scans::new(&Limits { scans_max: 1, ..Limits::default() });
-        let place = scans.enter().expect("the first scan has a place");
+        let place = scans.enter().expect("the first scan gets a slot");
         assert_eq!(scans.enter().err(), Some(1));
         drop(place);
         assert!(scans.enter().is_ok());

@@ -1,7 +1,7 @@
-//! Scans of a keyspace: one page after the other, at a pace that leaves room for other clients.
+//! Serves the scan of a keyspace page by page, throttled so that it does not starve other clients.
 //!
-//! The node that serves a scan holds a page or two of it, whatever the size of the keyspace. While owners can't be
-//! reached, or move their partitions, it tries again. A page that fails for too long ends the scan. The client can then
+//! The node holds only one or two pages of a scan in memory, whatever the size of the keyspace. It retries a page while
+//! owners are unreachable or partitions are moving. If a page fails for too long, the scan ends. The client can then
 //! continue from the last token.
 
 use crate::format::fault::{Fault, Reason};
@@ -21,49 +21,48 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Keys, and bytes of them, after which a step is over; and the time after which it is over in any case.
+/// A chunk is complete when it reaches this number of keys, [`CHUNK_BYTES`] or [`CHUNK_TIME`].
 const STEP_KEYS: usize = 1_000;
 const STEP_BYTES: usize = 512 << 10;
 const STEP_TIME: Duration = Duration::from_millis(200);
-/// A page that would make a step larger begins the next one: gRPC clients refuse messages above 4 MiB.
+/// A page that would take a chunk beyond this size goes into the next chunk. gRPC clients reject messages above 4 MiB.
 const STEP_BYTES_MAX: usize = 2 << 20;
-/// How long a page is tried again if the client has set no deadline.
+/// How long a page is retried if the client has set no deadline.
 const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(30));
 
-/// What a client wants to read.
+/// A validated scan request.
 #[derive(Clone, Debug)]
 pub struct Walk {
-    /// The keyspace.
     pub keyspace: KeyspaceId,
     /// The request for the first page.
     pub request: Request,
-    /// Partitions to read; that of the first page is among them.
+    /// The partitions to read, including the partition of the first page.
     pub partitions: Range<u32>,
-    /// Keys after which it ends.
+    /// The scan ends after this number of keys.
     pub limit: u64,
-    /// Bytes per second of this scan alone.
+    /// The rate limit of this scan, in addition to the node's limit.
     pub bytes_per_second: Option<u64>,
 }
 
-/// A part of what is read.
+/// One message of a scan's response stream.
 #[derive(Debug)]
 pub struct Step {
-    /// Keys, in order.
+    /// The keys, in order.
     pub found: Vec<Listed>,
-    /// How many there are; with `Show::Count` there are no others.
+    /// The number of keys. With `Show::Count`, `found` is empty and only this number is returned.
     pub count: u64,
-    /// The token for what comes next; empty: nothing does.
+    /// The token that continues the scan. Empty if the scan is complete.
     pub next: bytes::Bytes,
-    /// Partitions that are left.
+    /// The number of partitions that are not completely read.
     pub partitions_left: u32,
-    /// The memory of `found`.
+    /// The memory reservation for `found`.
     pub(crate) _room: Option<Held>,
 }
 
-/// Starts a scan. It reads until the client has all keys, goes away, or loses its right.
+/// Starts a scan. The scan runs until the client has all keys, disconnects, or loses the right to scan.
 ///
 /// # Errors
-/// [`Reason::Busy`] when the node has as many scans as it may.
+/// [`Reason::Busy`] if the node already serves its maximum number of scans.
 pub(crate) fn start(handle: &Handle, reader: Reader, walk: Walk) -> Result<Parts<(Step, Seals)>, Fault> {
     let place = handle.scans.enter().map_err(|places| {
         let message = format!(
@@ -83,7 +82,7 @@ pub(crate) fn start(handle: &Handle, reader: Reader, walk: Walk) -> Result<Parts
     Ok(caller.guard(reads, deliver(steps, place, stopping), |(step, _)| &step.found))
 }
 
-/// A scan under way.
+/// A running scan.
 struct Scan {
     handle: Handle,
     walk: Walk,
@@ -92,7 +91,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// The next step, once the node has room for it.
+    /// Waits for a memory reservation, then reads the next chunk.
     async fn next(&mut self) -> Result<Step, Fault> {
         let mut room = self.unread.reserve_page().await;
         let step = read_into(&mut room, self.read()).await?;
@@ -100,10 +99,10 @@ impl Scan {
         Ok(Step { _room: Some(room), ..step })
     }
 
-    /// The next keys.
+    /// Reads pages until a chunk is complete.
     ///
     /// # Errors
-    /// Why a page can't be read, after some tries. The scan is over.
+    /// If a page can't be read despite retries. The error ends the scan.
     async fn read(&mut self) -> Result<Step, Fault> {
         let begun = Instant::now();
         let mut step = Step { found: Vec::new(), count: 0, next: bytes::Bytes::new(), partitions_left: 0, _room: None };

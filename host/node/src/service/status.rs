@@ -1,4 +1,4 @@
-//! What a node says about itself: whether it serves, and what its operator should know.
+//! A node's health status: whether it is ready, and the warnings for its operator.
 
 mod disk;
 mod memory;
@@ -22,7 +22,7 @@ use crate::format::warning::Warning;
 use crate::service::handle::Handle;
 use std::cmp::Reverse;
 
-/// Everything that needs an operator, the most severe first.
+/// All warnings of this node, the most severe first.
 #[must_use]
 pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let state = handle.state.load();
@@ -41,7 +41,8 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }
 
-/// Where operators can't log in to a node's machine, one command of theirs replaces all that would run there.
+/// Replaces a warning's machine-local commands with `cluster.inspect_command`, if that is set. It is for operators who
+/// can't log in to a node's machine.
 fn for_site(handle: &Handle, warning: Warning) -> Warning {
     let command = &handle.site.inspect_command;
     if warning.machine == 0 || command.is_empty() {

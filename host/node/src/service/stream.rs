@@ -1,4 +1,4 @@
-//! What scans and watches share: requests that are tried again, and delivery with backpressure.
+//! What scans and watches share: retries of reads, and delivery with backpressure.
 
 use crate::format::fault::{Fault, Reason, Retry};
 use crate::net::{Held, Stopping, Unread};
@@ -17,20 +17,19 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The pause before a request is tried again.
 const AGAIN: Duration = Duration::from_millis(200);
-/// A client that takes no part for this time loses its stream.
+/// A stream is closed if its client reads nothing for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// After this time it loses its stream when another client finds no place.
+/// If a client has read nothing for this long, its stream is closed as soon as another client finds no free slot.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
-/// A read that takes longer waits for an owner, and gives back the room that was reserved for its page.
+/// A read that takes longer than this is waiting for an owner, so it releases the memory reserved for its page.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The client of a stream.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) caller: Arc<Caller>,
-    /// Of its connection.
+    /// Tracks the unread responses on the client's connection.
     pub(crate) unread: Arc<Unread>,
     pub(crate) stopping: Stopping,
 }
@@ -38,7 +37,8 @@ pub(crate) struct Reader {
 /// The parts of a stream. An error is its last item.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
-/// Reads a page into room that was reserved for it. The caller resizes `room` when it knows the page.
+/// Awaits the read of a page, and releases `reservation` if the read is slow. The caller then resizes the reservation
+/// to fit the page.
 pub(crate) async fn read_into<T>(room: &mut Held, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
@@ -48,16 +48,16 @@ pub(crate) async fn read_into<T>(room: &mut Held, read: impl Future<Output = T>)
     read.await
 }
 
-/// How long a read is sent again.
+/// How long a failed read is retried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Patience {
-    /// For this time after its first failure.
+    /// For this long after the first failure.
     AfterFailure(Duration),
-    /// Until the deadline of the client.
+    /// Until the client's deadline.
     Until(Instant),
 }
 
-/// Sends a read again while owners are busy, down or moving.
+/// Sends a read, and retries it while owners are busy or down, or its partition is moving.
 pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Patience) -> Result<Answer, Fault> {
     let mut gives_up_at = None;
     loop {
@@ -87,8 +87,8 @@ pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience:
     }
 }
 
-/// Makes the next part while the client takes the one before, and no sooner. A stream that is cut short always ends
-/// with an error, so that no client takes it for complete.
+/// Delivers `parts` with backpressure: the next part is produced only while the client reads the previous one. A stream
+/// that is cut short always ends with an error, so that the client can't mistake it for complete.
 pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
     place: Place,
@@ -144,9 +144,9 @@ mod tests {
     use mks_logic::model::limits::Limits;
 
     #[tokio::test]
-    async fn a_client_that_reads_nothing_loses_its_place_and_gets_an_error_later() {
+    async fn a_client_that_stops_reading_loses_its_slot_and_gets_an_error() {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
-        // After its time is up, or when another client has asked for the place.
+        // First the read timeout expires. Then another client requests the slot.
         for times in [(never, soon), (soon, never)] {
             let scans = Scans::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);

@@ -6,71 +6,68 @@ use mks_logic::protocol::job::HintCount;
 use mks_logic::replica::moves::Moving;
 use tokio::time::Instant;
 
-/// What a node knows of another one, for status pages.
+/// This node's view of one peer, for status pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerView {
-    /// Who.
     pub node: NodeId,
-    /// What gossip says.
+    /// Whether gossip considers the peer alive.
     pub alive: bool,
     /// Whether the peer stream is up.
     pub linked: bool,
-    /// The highest level that its release supports, once it has said so.
+    /// The highest feature level that the peer supports. `None` until the peer has reported it.
     pub level: Option<u32>,
-    /// Its wall clock minus ours when its last frame arrived, milliseconds.
+    /// The peer's wall clock minus this node's, measured when the peer's latest frame arrived.
     pub clock_offset_ms: i64,
-    /// Writes that this node keeps for it.
+    /// The hints that this node holds for the peer.
     pub owed: HintCount,
-    /// Partitions of both that need a comparison, because writes are missing that no hint stands for.
+    /// The number of shared partitions that need anti-entropy, because writes were missed and no hint covers them.
     pub needs_sync: u32,
 }
 
-/// What the pump publishes about itself.
+/// A snapshot of the node's status, which the event loop publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PumpView {
-    /// Ours; zero while the epoch log has not granted it.
+    /// This node's incarnation. Zero until the epoch log has granted one.
     pub incarnation: Incarnation,
-    /// Another member's clock was heard, if there is another one.
+    /// Whether this node has received another member's clock, or is the only member.
     pub hears_clocks: bool,
-    /// How far this node's clock is ahead of most others (negative: behind), milliseconds; `None`: not too far. While
-    /// it is too far, the node coordinates no writes.
+    /// How far this node's clock is ahead of most other clocks (negative: behind). `None` if the offset is within the
+    /// limit. Otherwise the node coordinates no writes.
     pub clock_off_ms: Option<i64>,
-    /// How far timestamps run ahead of this node's clock, milliseconds: since clocks were set back.
+    /// How far timestamps are ahead of this node's wall clock. This happens after clocks were set back.
     pub ahead_ms: u64,
     /// All other members.
     pub peers: Vec<PeerView>,
-    /// Operations that this node coordinates now.
+    /// The number of operations that this node is coordinating.
     pub operations: u64,
-    /// Comparisons with other owners.
+    /// Anti-entropy statistics.
     pub sync: SyncFigures,
-    /// Keys on which owners do not agree, whatever they compare.
+    /// Keys whose replicas still differ after repeated anti-entropy.
     pub disputed: Vec<Key>,
-    /// Looks at this node's own disk.
     pub scrub: ScrubView,
-    /// Partitions on their way in or out of this node.
+    /// Partitions that are moving to or from this node.
     pub moves: Vec<Moving>,
-    /// How far it is with seals.
+    /// This node's progress in tombstone GC.
     pub sealing: Option<Sealing>,
-    /// The change of the table that is under way.
+    /// The ring change that is in progress.
     pub change: Option<ChangeView>,
 }
 
-/// Since when this node knows of a change, and how far that was then: from that follows when it ends.
+/// When this node first saw a ring change, and its progress at that time. Used to estimate when the change completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeView {
-    /// See [`mks_logic::cluster::Change::id`].
+    /// The [`mks_logic::cluster::Change::id`] of the change.
     pub id: u64,
-    /// When this node heard of it.
+    /// When this node first saw the change.
     pub since: Instant,
-    /// Partitions that were not cut over then.
+    /// The number of partitions that still had to move at `since`.
     pub left_then: u32,
 }
 
-/// What a node found out about its own disk.
+/// The results of scrubbing this node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubView {
-    /// In figures.
     pub figures: ScrubFigures,
-    /// The latest lies of the disk, the oldest first.
+    /// The most recent cases of silent corruption, oldest first.
     pub faults: Vec<DiskFault>,
 }

@@ -24,32 +24,31 @@ use tokio::time::{Instant, sleep_until};
 
 /// The deadline of a poll. An owner without changes answers after half of it.
 const POLL_MS: u64 = 10_000;
-/// How long a poll is tried again. Then the watch ends, so that its client tries another node.
+/// How long a poll is retried. After that the watch ends, so that its client tries another node.
 const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(10));
 
-/// One message for the client: see `WatchResponse` in kv.proto.
+/// One message for the client. It becomes a `WatchResponse` of kv.proto.
 #[derive(Debug)]
 pub struct Notice {
     /// The partition of the changes.
     pub partition: PartitionId,
-    /// See [`Polled::changes`].
     pub changes: Vec<Listed>,
     /// Turns the causal contexts of the changes into tokens.
     pub seals: Seals,
-    /// Continues the watch behind this message; empty: the last one stays.
+    /// The token that resumes the watch after this message. If empty, the previous token remains valid.
     pub token: Bytes,
-    /// See [`Polled::reset`].
+    /// Copied from [`Polled::reset`].
     pub reset: bool,
     /// All cursors are live: see [`subscription::Notice::live`].
     pub live: bool,
-    /// The memory of `changes`.
+    /// The memory reservation for `changes`.
     pub(crate) _room: Option<Held>,
 }
 
-/// Starts a watch with these first polls, one for each partition.
+/// Starts a watch. `polls` holds the first poll for each partition.
 ///
 /// # Errors
-/// [`Reason::Busy`] when the node's clients watch too many partitions.
+/// [`Reason::Busy`] if the node's clients would watch too many partitions.
 pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
     let Reader { caller, unread, stopping } = reader;
     let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
@@ -72,7 +71,7 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     Ok(caller.guard(reads, deliver(notices, place, stopping), |notice| &notice.changes))
 }
 
-/// The position of a poll in [`Subscription::polls`], its answer, and the memory of its changes.
+/// The index of a poll in [`Subscription::polls`], its result, and the memory reservation for its changes.
 type Answered = Result<(usize, Polled, Option<Held>), Fault>;
 
 struct Watch {
@@ -87,7 +86,7 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
-        // It keeps its place among other streams while polls answer.
+        // The future outlives each loop iteration, so that the watch keeps its position in the queue for memory.
         let mut turn = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
@@ -137,7 +136,7 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Only a poll that reads needs `room`.
+    /// Sends the poll at index `at`. Only a poll that reads changes needs a `reservation`.
     fn send(&self, at: usize, mut room: Option<Held>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {

@@ -1,4 +1,4 @@
-//! Client requests, checked against the limits of this node and the cluster of this moment.
+//! Validates client requests against this node's limits, the current cluster state and the caller's rights.
 
 mod list;
 mod watch;
@@ -20,7 +20,7 @@ use mks_logic::protocol::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Turns messages of the contract into requests of `logic`, or says what is wrong with them.
+/// Validates protobuf requests and converts them into requests of the logic.
 #[derive(Clone, Copy, Debug)]
 pub struct Checker<'a> {
     limits: &'a Limits,
@@ -31,7 +31,7 @@ pub struct Checker<'a> {
     is_preview: bool,
 }
 
-/// Checks a request against the caller's rights of this moment.
+/// Validates a request with the caller's current rights.
 pub(crate) fn check<T>(
     handle: &Handle,
     caller: &Caller,
@@ -42,31 +42,32 @@ pub(crate) fn check<T>(
 }
 
 impl<'a> Checker<'a> {
-    /// A checker for requests that come with no deadline but their own. Without a permit it checks no rights.
+    /// Creates a checker without a transport timeout. If `permit` is `None`, rights are not checked.
     #[must_use]
     pub const fn new(limits: &'a Limits, state: &'a State, tokens: &'a Tokens, permit: Option<&'a Permit<'a>>) -> Self {
         Self { limits, state, tokens, permit, timeout: None, is_preview: false }
     }
 
-    /// The same for a caller who waits no longer than `timeout` altogether.
+    /// Caps the deadline of each request at the transport's `timeout`.
     #[must_use]
     pub const fn within(self, timeout: Option<Duration>) -> Self {
         Self { timeout, ..self }
     }
 
-    /// The same for a request that will be checked again. It counts towards no rate limit, and is not audited.
+    /// Returns a checker for a request that will be checked again. Its checks do not count towards rate limits and are
+    /// not audited.
     pub(crate) fn preview(self) -> Self {
         Self { is_preview: true, permit: self.permit.filter(|permit| permit.enforces()), ..self }
     }
 
-    /// The last step of each check: see [`Permit::start`].
+    /// Calls [`Permit::start`], which is the last step of every check.
     fn start(self, request: Request) -> Result<Request, Fault> {
         self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(&request.operation))?;
         Ok(request)
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started.
+    /// If the request is invalid or not permitted. Nothing was started.
     pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Put, request.key)?;
         self.value_size(&request.value)?;
@@ -77,7 +78,7 @@ impl<'a> Checker<'a> {
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started.
+    /// If the request is invalid or not permitted. Nothing was started.
     pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Delete, request.key)?;
         let options = request.options.unwrap_or_default();
@@ -90,14 +91,14 @@ impl<'a> Checker<'a> {
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started.
+    /// If the request is invalid or not permitted. Nothing was started.
     pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Get, request.key)?;
         self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started.
+    /// If the request is invalid or not permitted. Nothing was started.
     pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::View, request.key)?;
         size("the question", request.question.len(), self.limits.value_bytes_max)?;
@@ -106,7 +107,7 @@ impl<'a> Checker<'a> {
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started.
+    /// If the request is invalid or not permitted. Nothing was started.
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
@@ -142,7 +143,7 @@ impl<'a> Checker<'a> {
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was started, no item of it either.
+    /// If the batch or any item is invalid or not permitted. No item was started.
     pub fn batch(self, request: v1::BatchRequest) -> Result<Request, Fault> {
         let (count, max) = (request.items.len(), self.limits.batch_items_max);
         if count == 0 {
@@ -173,7 +174,7 @@ impl<'a> Checker<'a> {
     }
 
     /// # Errors
-    /// What is wrong with the operation; nothing was started.
+    /// If the operation is invalid or not permitted. Nothing was started.
     pub fn session(self, operation: Option<session_operation::Operation>) -> Result<Request, Fault> {
         match operation {
             Some(session_operation::Operation::Put(request)) => self.put(request),
@@ -189,10 +190,10 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// The key of `logic` and the keyspace it is in.
+    /// Validates a key and looks up its keyspace.
     ///
     /// # Errors
-    /// When a part is missing, empty or too long, or there is no such keyspace.
+    /// If a part of the key is missing, empty or too long, the keyspace does not exist, or the action is not permitted.
     pub(crate) fn key(self, action: impl Into<Action>, key: Option<v1::Key>) -> Result<(Key, &'a Keyspace), Fault> {
         let key = key.ok_or_else(|| Fault::invalid("the key is missing"))?;
         let (id, keyspace) = self.keyspace(action, &key.keyspace)?;
@@ -204,7 +205,7 @@ impl<'a> Checker<'a> {
         Ok((Key { keyspace: id, partition_key: key.partition_key, sort_key: key.sort_key }, keyspace))
     }
 
-    /// Every request finds its keyspace here, so none can miss the check of its right.
+    /// Looks up a keyspace and authorizes the action. Every request uses this lookup, so none can skip authorization.
     fn keyspace(self, action: impl Into<Action>, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
         let name = if name.is_empty() { DEFAULT_KEYSPACE } else { name };
         self.permit.map_or(Ok(()), |permit| permit.require(action.into(), name))?;
@@ -233,7 +234,7 @@ impl<'a> Checker<'a> {
         Ok((Item { key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
     }
 
-    /// What the token of a write says that its writer has seen; no token, nothing.
+    /// Verifies a write's context token and returns its causal context. An empty token gives `None`.
     fn context(self, token: &Bytes, key: &Key, keyspace: &Keyspace) -> Result<Option<Context>, Fault> {
         if token.is_empty() {
             return Ok(None);
@@ -285,7 +286,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// The lifetime of a value; one that ends at a given time has about the rest of it.
+    /// The lifetime of a value. If `expires_ms` is set, this is the approximate time until then.
     fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
         let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
         if ttl_ms.is_some() {
@@ -298,7 +299,7 @@ impl<'a> Checker<'a> {
         Ok(Some(expires_ms.saturating_sub(now_ms)))
     }
 
-    /// The earlier of what the request says and what the transport says.
+    /// The shorter of the request's own deadline and the transport's timeout.
     fn deadline_ms(self, own: Option<u64>) -> Result<Option<u64>, Fault> {
         let max = self.limits.deadline_max_ms;
         match own {
@@ -339,15 +340,15 @@ fn quorum(what: &str, asked: u32, keyspace: &Keyspace) -> Result<u8, Fault> {
     }
 }
 
-/// Zero is the protocol's way to say nothing.
+/// In the protocol, zero means that `node_confirms` is unset.
 fn node_confirms(asked: u32, keyspace: &Keyspace) -> Result<Option<u8>, Fault> {
     if asked == 0 { Ok(None) } else { quorum("node_confirms", asked, keyspace).map(Some) }
 }
 
-/// A durability of the contract; `None`: the keyspace's.
+/// Converts a protobuf durability. `None` means the keyspace's default.
 ///
 /// # Errors
-/// When the number is none that this node knows.
+/// If this node does not know the number.
 pub(crate) fn durability(number: i32) -> Result<Option<port::Durability>, Fault> {
     match v1::Durability::try_from(number) {
         Ok(v1::Durability::Unspecified) => Ok(None),

@@ -1,4 +1,4 @@
-//! Pages of keys and of changes as answers.
+//! Converts pages of keys and of changes into protobuf responses.
 
 use super::get_response;
 use crate::format::fault::Fault;
@@ -9,10 +9,10 @@ use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::page::Listed;
 use mks_proto::v1::{Change, Item, RangeResponse, WatchResponse};
 
-/// The answer to a range.
+/// Builds the response to a range request.
 ///
 /// # Errors
-/// What the reply says.
+/// If the reply is an error.
 pub fn ranged(reply: Reply, seals: &Seals) -> Result<RangeResponse, Fault> {
     match reply? {
         Answer::Listed { found, count, rest, .. } => Ok(response(found, count, rest.as_ref(), seals)),
@@ -24,7 +24,7 @@ pub(super) fn response(found: Vec<Listed>, count: u64, rest: Option<&Bytes>, sea
     RangeResponse { items: items(found, seals), count, next: seals.seal_next(rest) }
 }
 
-/// The keys of a page.
+/// Converts the keys of a page into protobuf items.
 #[must_use]
 pub fn items(found: Vec<Listed>, seals: &Seals) -> Vec<Item> {
     found.into_iter().map(|listed| item(listed, seals)).collect()
@@ -36,7 +36,7 @@ fn item(Listed { key, versions, context, value_bytes }: Listed, seals: &Seals) -
     Item { partition_key: key.partition_key, sort_key: key.sort_key, record, value_bytes }
 }
 
-/// A message of a watch.
+/// Builds one response of a watch stream.
 #[must_use]
 pub fn watched(Notice { partition, changes, seals, token, reset, live, .. }: Notice) -> WatchResponse {
     let change = |mut listed: Listed| {

@@ -1,4 +1,5 @@
-//! Between the contract's messages and the requests of `logic`: everything is checked here, before the pump sees it.
+//! Converts between protobuf messages and the logic's requests and replies. Every request is validated here before it
+//! reaches the event loop.
 
 mod check;
 mod list;
@@ -20,10 +21,10 @@ use mks_proto::v1::{
     batch_result, session_result,
 };
 
-/// The answer to a put or a delete.
+/// Builds the response to a put or a delete.
 ///
 /// # Errors
-/// What the reply says.
+/// If the reply is an error.
 pub fn written(reply: Reply, seals: &Seals) -> Result<WriteResponse, Fault> {
     Ok(WriteResponse { session: seals.seal_session(&reply), ..written_part(reply, seals, 0)? })
 }
@@ -37,10 +38,10 @@ fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteRespons
     }
 }
 
-/// The answer to a get.
+/// Builds the response to a get.
 ///
 /// # Errors
-/// What the reply says; [`Reason::NotFound`] when the key is absent.
+/// If the reply is an error, or [`Reason::NotFound`] if the key is absent.
 pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
     let session = seals.seal_session(&reply);
     match reply? {
@@ -52,10 +53,10 @@ pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
     }
 }
 
-/// The answer to a batch: one result for each item, in order.
+/// Builds the response to a batch, with one result per item in request order.
 ///
 /// # Errors
-/// What the reply says about the batch as a whole.
+/// If the batch failed as a whole.
 pub fn batch(reply: Reply, seals: &Seals) -> Result<BatchResponse, Fault> {
     let session = seals.seal_session(&reply);
     match reply? {
@@ -64,10 +65,10 @@ pub fn batch(reply: Reply, seals: &Seals) -> Result<BatchResponse, Fault> {
     }
 }
 
-/// The answer to an operation on a data type.
+/// Builds the response to an operation on a data type.
 ///
 /// # Errors
-/// What the reply says.
+/// If the reply is an error.
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
         Answer::Applied { written, acks, hints, reply } => Ok(apply_response(written, (acks, hints), reply)),
@@ -75,10 +76,10 @@ pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     }
 }
 
-/// The answer to a question to a data type.
+/// Builds the response to a query of a data type.
 ///
 /// # Errors
-/// What the reply says; [`Reason::NotFound`] when the key is absent.
+/// If the reply is an error, or [`Reason::NotFound`] if the key is absent.
 pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
     match reply? {
         Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer }),
@@ -91,7 +92,7 @@ fn apply_response(written: Hlc, (acks, hints): (u8, u8), reply: Option<Bytes>) -
     ApplyResponse { written: written.0, acks: acks.into(), hints: hints.into(), reply }
 }
 
-/// The answer to an operation of a session, under the client's number.
+/// Builds the result of a session operation. `id` is the client's id for the operation.
 #[must_use]
 pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
     use session_result::Result;
@@ -120,7 +121,7 @@ pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
     SessionResult { id, result: Some(result), ..SessionResult::default() }
 }
 
-/// The answer to an operation of a session that was refused before the pump saw it.
+/// Builds the result of a session operation that was rejected before it reached the event loop.
 #[must_use]
 pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
@@ -130,7 +131,7 @@ fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> Writ
     WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
-/// `Err`: there is no version; the context as it was.
+/// Builds the response from the versions of a key. If there are none, returns `context` unchanged as the error.
 fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
     let mut versions = versions.into_iter().map(|version| Version {
         value: version.value.unwrap_or_default(),

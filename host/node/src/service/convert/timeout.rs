@@ -1,16 +1,17 @@
-//! The header `grpc-timeout`: how long the caller waits.
+//! Parses the `grpc-timeout` header, which states how long the client waits.
 
 use crate::format::fault::{Fault, Reason};
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// The part of the caller's patience that is left for the answer to travel.
+/// One part in this many of the client's timeout is reserved for sending the response.
 const TRAVEL_SHARE: u32 = 20;
 
-/// How long the pump may take so that its answer, and not the caller's own alarm, ends the call. `None`: no header.
+/// The time that the node may spend on a call so that its response arrives before the client times out. `None` if the
+/// header is absent.
 ///
 /// # Errors
-/// When the header is not what gRPC prescribes (up to 8 digits and a unit), or the time is up already.
+/// If the header is not up to 8 digits and a unit, as gRPC prescribes, or if the timeout is zero.
 pub fn timeout_of(metadata: &MetadataMap) -> Result<Option<Duration>, Fault> {
     let Some(header) = metadata.get("grpc-timeout") else { return Ok(None) };
     let timeout = parse(header.as_bytes()).ok_or_else(|| {
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn every_unit_is_understood_and_leaves_time_for_the_answer() {
+    fn every_unit_is_parsed_and_time_is_reserved_for_the_response() {
         assert_eq!(timeout_of(&MetadataMap::new()), Ok(None));
         for (header, ms) in [("1H", 3_420_000), ("2M", 114_000), ("3S", 2_850), ("200m", 190), ("40000u", 38)] {
             assert_eq!(of(header), Ok(Some(Duration::from_millis(ms))), "{header}");

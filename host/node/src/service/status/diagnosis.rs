@@ -1,4 +1,4 @@
-//! The warnings of all nodes in one list.
+//! Diagnoses the cluster by merging the warnings of all nodes into one list.
 
 use super::ready::not_ready;
 use super::{for_site, warnings};
@@ -30,7 +30,7 @@ pub fn report(handle: &Handle) -> NodeReport {
     }
 }
 
-/// Asks all members that are up, and merges their warnings with those of this node.
+/// Fetches the reports of all members that are up, and merges their warnings with this node's.
 pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     let (state, view, me) = (handle.state.load_full(), handle.view.load_full(), handle.node.0);
     let (mut nodes, mut findings) = (vec![report(handle)], Vec::new());

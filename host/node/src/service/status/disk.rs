@@ -24,7 +24,8 @@ fn space(handle: &Handle, DiskSpace { free_bytes, reserve_bytes }: DiskSpace) ->
     Some(code.warn_on(handle.node, text, format!("df -h {}", quoted(&handle.site.data_dir.to_string_lossy()))))
 }
 
-/// The warning about a shadow engine that differs, or has stopped. The node itself does not depend on it.
+/// The warning about a shadow engine that differs from the store or has stopped. The node does not depend on the
+/// shadow.
 fn shadow(stats: &ShadowStats) -> Option<String> {
     let ShadowStats { engine, state, reason, differing, .. } = stats;
     if *differing > 0 {
@@ -42,7 +43,7 @@ fn shadow(stats: &ShadowStats) -> Option<String> {
     Some(format!("the shadow of the store, on {engine}, {what}: {reason}. The next start of the node fills a new one"))
 }
 
-/// The warning about silent corruption of the disk since the start. It stays until the node is restarted.
+/// The warning about silent disk corruption found since the node started. It remains until the node restarts.
 fn corruption(scrub: &ScrubView) -> Option<String> {
     let figures = scrub.figures;
     let faults = figures.damaged + figures.altered + figures.unreadable;

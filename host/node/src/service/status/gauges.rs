@@ -1,4 +1,4 @@
-//! The state of a node and its cluster as metrics.
+//! Gauges that expose the state of a node and its cluster as metrics.
 
 use super::ready::not_ready;
 use super::warnings;
@@ -71,7 +71,7 @@ fn peers(handle: &Handle) -> Vec<Sample> {
     samples
 }
 
-/// Each code has a series at all times, so that an absent one never means zero.
+/// The number of warnings per code. Every code always has a series, so a count of zero is never a missing series.
 fn by_code(handle: &Handle) -> impl Iterator<Item = Sample> {
     let warnings = warnings(handle);
     Code::ALL.iter().map(move |code| {

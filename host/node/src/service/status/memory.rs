@@ -1,4 +1,4 @@
-//! The warning about a process that is larger than its limit.
+//! The warning about a process that uses more memory than its limit.
 
 use crate::format::warning::{Code, Warning};
 use crate::observe::metrics::resident_bytes;

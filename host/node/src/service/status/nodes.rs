@@ -6,7 +6,7 @@ use crate::service::view::PeerView;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 
-/// Shows whether NTP keeps the clock right.
+/// The command that shows whether NTP synchronizes the clock.
 pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {

@@ -7,7 +7,7 @@ use mks_logic::cluster::{Keyspace, Quarantine, State};
 use mks_logic::model::id::Key;
 use mks_logic::port::Role;
 
-/// Keys on which owners do not agree that are named at most.
+/// The most disputed keys that get a warning.
 const DISPUTED_MAX: usize = 3;
 const LIST: &str = "mks plugin list";
 
@@ -43,7 +43,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     warnings
 }
 
-/// The warning about a key on which owners do not agree, whatever they compare. `None`: its keyspace was dropped.
+/// The warning about a key whose replicas still differ after repeated anti-entropy. `None` if its keyspace was dropped.
 #[must_use]
 pub fn disputed(state: &State, key: &Key) -> Option<String> {
     let Keyspace { name, resolver, .. } = state.keyspaces.get(&key.keyspace)?;

@@ -1,4 +1,4 @@
-//! Whether requests through this node find their quorums, and whether the configuration can change.
+//! Warnings about missing quorums: for requests through this node, and for the epoch log.
 
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
@@ -6,11 +6,11 @@ use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Keyspaces that a warning names at most.
+/// The most keyspaces that one warning lists.
 const NAMED_MAX: usize = 3;
 
-/// A node that is not ready gets no warning about unreachable nodes: it may not have connected to them yet, and has a
-/// warning of its own.
+/// A node that is not ready gets no warning about unreachable nodes. It may not have connected to them yet, and it
+/// already has a warning for not being ready.
 pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
@@ -27,7 +27,7 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     missing.into_iter().chain(no_leader.then(|| Code::NoLeader.warn(text, "mks node list"))).collect()
 }
 
-/// The warning about partitions in which fewer owners are reached than the R or W of a keyspace.
+/// The warning about partitions that have fewer reachable owners than the R or W of a keyspace.
 fn missing(state: &State, reached: &BTreeSet<NodeId>) -> Option<Warning> {
     let mut names_by_quorum: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for keyspace in state.keyspaces.values() {

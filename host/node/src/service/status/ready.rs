@@ -1,4 +1,4 @@
-//! Why a node is not ready.
+//! The readiness check.
 
 use super::nodes::SHOW_CLOCK;
 use crate::format::warning::{Code, SHOW_LOG, Warning};

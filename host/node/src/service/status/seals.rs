@@ -1,4 +1,4 @@
-//! What tombstone GC waits for.
+//! Reports what tombstone GC is waiting for.
 
 use super::waits::named;
 use crate::format::warning::{Code, Warning};
@@ -8,11 +8,11 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// Periodic epochs that tombstone GC usually lags behind. Members report an epoch two epochs later, restarted ones up
-/// to two later than that. Changes of the cluster begin many epochs within seconds, so those do not count.
+/// The usual lag of tombstone GC, in periodic epochs. A member reports an epoch as drained two epochs later, or up to
+/// four after a restart. Epochs from configuration changes do not count, because many can begin within seconds.
 const LAG_USUAL: u64 = 8;
 
-/// The warning that tombstone GC has waited for unusually long. Partitions that move wait by design.
+/// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
 pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
     let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
     let sealed = state.partitions().filter(stays).map(|partition| state.sealed(partition).epoch).min();
@@ -29,7 +29,7 @@ pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
     })
 }
 
-/// Texts about what tombstone GC waits for. Empty if it has done all that it can.
+/// Describes what tombstone GC is waiting for. Empty if it has caught up.
 #[must_use]
 pub fn seal_waits(handle: &Handle, state: &State) -> Vec<String> {
     let view = handle.view.load();
@@ -39,7 +39,7 @@ pub fn seal_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // Members can report the epoch before the previous one at most.
+    // A member can report an epoch as drained only two epochs later.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -86,7 +86,7 @@ pub fn seal_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Why this node has not finished an epoch.
+/// Why this node has not drained an epoch.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

@@ -1,4 +1,4 @@
-//! What a change of the members waits for, and for whom.
+//! Reports what a membership change is waiting for, and on which nodes.
 
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
@@ -8,10 +8,10 @@ use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::replica::moves::{MoveError, Phase, Way};
 use std::collections::BTreeMap;
 
-/// Partitions of this node that are named when they don't go on; the others seldom have another reason.
+/// The most stuck partitions of this node that get a warning. Further ones are usually stuck for the same reason.
 const STUCK_SHOWN_MAX: usize = 3;
 
-/// Changes in progress and what they wait for. Empty if the cluster is as requested.
+/// Describes the changes in progress and what they wait for. Empty if all requested changes are complete.
 #[must_use]
 pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     if state.ring.is_none() {
@@ -99,7 +99,7 @@ fn of_change(state: &State, change: &Change, away: &dyn Fn(NodeId) -> bool) -> S
     )
 }
 
-/// A member's name, with what keeps it from doing its part.
+/// A member's name. If the member is down, adds a note on how to remove it.
 pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
     if away(node) {
         format!("{node} (does not answer gossip; if it is lost for good: mks node leave {} --dead)", node.0)
@@ -108,7 +108,7 @@ pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
     }
 }
 
-/// Why a member owns nothing, or is still there.
+/// The warning that explains why a member owns no partitions, or why it has not been removed yet.
 fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
     let owned = |ring: &mks_logic::cluster::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
     let now = state.ring.as_ref().is_some_and(owned);

@@ -1,4 +1,4 @@
-//! Ranges and scans, checked.
+//! Validates range and scan requests.
 
 use super::{Checker, size};
 use crate::format::cursor;
@@ -12,12 +12,12 @@ use mks_logic::protocol::request::Request;
 use mks_proto::v1;
 use std::ops::Range;
 
-/// Most items of a page.
+/// The most items in one page.
 const LIMIT_MAX: u32 = 1_000;
 
 impl Checker<'_> {
     /// # Errors
-    /// What is wrong with the request; nothing was read.
+    /// If the request is invalid or not permitted. Nothing was read.
     pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
         let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
         let (key, keyspace) = self.key(OperationKind::Range, key)?;
@@ -41,7 +41,7 @@ impl Checker<'_> {
     }
 
     /// # Errors
-    /// What is wrong with the request; nothing was read.
+    /// If the request is invalid or not permitted. Nothing was read.
     pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
         let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
@@ -67,7 +67,7 @@ impl Checker<'_> {
         Ok(Walk { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
-    /// The partitions of one segment; 0 segments are one.
+    /// The partitions of one segment. A `segments` of 0 is treated as 1.
     pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
         let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
         if segments > count || segment >= segments {
@@ -80,7 +80,7 @@ impl Checker<'_> {
         Ok(of(segment)..of(segment + 1))
     }
 
-    /// What is left of a list behind a token.
+    /// The part of `span` that remains after the page token `next`.
     fn resume(self, (span, scans): (Span, bool), next: &Bytes) -> Result<Span, Fault> {
         if next.is_empty() {
             return Ok(span);
@@ -119,7 +119,7 @@ fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
     }
 }
 
-/// The first sort key, and the first one that is too large.
+/// The inclusive lower bound and the exclusive upper bound of a range's sort keys.
 fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<(Bytes, Option<Bytes>), Fault> {
     let from = start.map_or(prefix, |start| start.max(prefix)).clone();
     let to = above(prefix).into_iter().chain(end.cloned()).min();
@@ -133,7 +133,7 @@ fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<
     )))
 }
 
-/// The least bytes above all that begin with `prefix`. `None`: there are none, or every key begins so.
+/// The smallest byte string that is greater than every key with `prefix`. `None` if the prefix is empty or all `0xff`.
 pub(super) fn above(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut above = prefix[..=last].to_vec();
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_of_sort_keys_meet() {
+    fn prefix_start_and_end_are_intersected() {
         let of = |prefix: &'static str, start: Option<&'static str>, end: Option<&'static str>| {
             bounds(&prefix.into(), start.map(Bytes::from).as_ref(), end.map(Bytes::from).as_ref()).ok()
         };

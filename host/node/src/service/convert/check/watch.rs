@@ -1,4 +1,4 @@
-//! Watches, checked.
+//! Validates watch requests.
 
 use super::Checker;
 use super::list::{above, bad_token, show_of};
@@ -15,7 +15,7 @@ impl Checker<'_> {
     /// The first poll for each partition of a watch.
     ///
     /// # Errors
-    /// What is wrong with the request; nothing was read.
+    /// If the request is invalid or not permitted. Nothing was read.
     pub fn watch(self, request: v1::WatchRequest) -> Result<Vec<Poll>, Fault> {
         let v1::WatchRequest { key, scope, token, show, segment, segments, existing } = request;
         let show = show_of(show)?;
