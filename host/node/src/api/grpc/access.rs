@@ -1,4 +1,4 @@
-//! `mks.v1.Access`: logins, and changes of users, roles and tokens.
+//! The gRPC service `mks.v1.Access`: logins, and changes of users, roles and tokens.
 
 use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
@@ -30,7 +30,8 @@ impl AccessService {
         Self { handle }
     }
 
-    /// An older member could not read the entry, so it must not reach the log.
+    /// Rejects a change until all members support access control. An older member could not decode its entry in the
+    /// epoch log.
     fn check_level(&self, state: &State) -> Result<(), Fault> {
         if let Some((joined, expected)) = state.forming() {
             return Err(OpError::Forming { joined, expected }.into());
@@ -51,7 +52,7 @@ impl AccessService {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
-    /// The change for the epoch log, and the text of a new token.
+    /// Converts a requested change for the epoch log. If the change creates a token, also returns the token's text.
     async fn prepare(&self, change: Change) -> Result<(AccessChange, Option<String>), Fault> {
         let key = |text: String| text.trim().parse().map(|KeyId(key)| key).map_err(Fault::invalid);
         let change = match change {

@@ -45,10 +45,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How often a repair says how far it is: the pump says it as often.
+/// How often a progress stream sends an update. It matches how often the event loop publishes its statistics.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
-/// The service on one node.
 #[derive(Clone, Debug)]
 pub(crate) struct AdminService {
     handle: Handle,
@@ -63,7 +62,7 @@ impl AdminService {
         self.handle.state.load_full()
     }
 
-    /// Counts faults of the input on their way to the client.
+    /// Converts a result into a gRPC response, and counts an error that the client's input caused.
     fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
         if let Err(fault) = &result
             && fault.reason.blames_input()
@@ -127,7 +126,7 @@ impl AdminService {
         state.members.iter().map(member).collect()
     }
 
-    /// The partition that a request names.
+    /// Validates the optional partition number of a request.
     fn partition(&self, partition: Option<u32>) -> Result<Option<PartitionId>, Fault> {
         let partitions = ring(&self.state())?.partitions();
         let Some(partition) = partition else { return Ok(None) };
@@ -137,7 +136,7 @@ impl AdminService {
         known.map(PartitionId).map(Some).ok_or_else(none)
     }
 
-    /// Starts it: the figures of before.
+    /// Starts a repair, and returns the anti-entropy statistics from before its start.
     async fn start_repair(&self, request: RepairRequest) -> Result<SyncFigures, Fault> {
         let partition = self.partition(request.partition)?;
         self.handle.repair(partition).await.ok_or_else(too_many)
@@ -172,7 +171,7 @@ fn too_many() -> Fault {
     )
 }
 
-/// What happened since, again and again until nothing is left.
+/// Streams the progress of a repair, relative to the statistics `before`, until no comparison is pending.
 fn progress(handle: Handle, before: SyncFigures) -> BoxStream<'static, Result<RepairProgress, Status>> {
     let next = |going_on: Option<(Handle, SyncFigures)>| async move {
         let (handle, before) = going_on?;
@@ -364,7 +363,7 @@ fn range(partition: PartitionId, tables: Tables<'_>) -> RingRange {
     }
 }
 
-/// The whole table, neighbours with the same owners together.
+/// The whole ring, with adjacent partitions that have equal owners merged into one range.
 fn ranges(state: &State, ring: &Ring) -> Vec<RingRange> {
     let mut ranges: Vec<RingRange> = Vec::new();
     for (partition, _) in ring.iter() {

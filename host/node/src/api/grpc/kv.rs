@@ -1,4 +1,5 @@
-//! `mks.v1.Kv`: unary calls, one request to the pump each. The hungry use [`super::session`].
+//! The gRPC service `mks.v1.Kv`. Each unary call is one request to the event loop. For high throughput, clients use
+//! [`super::session`].
 
 use super::session::Session;
 use crate::format::fault::{Fault, Reason};
@@ -26,7 +27,6 @@ use mks_proto::v1::{
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
-/// The service on one node.
 #[derive(Clone, Debug)]
 pub(super) struct KvService {
     handle: Handle,
@@ -38,7 +38,7 @@ impl KvService {
         Self { handle, stopping }
     }
 
-    /// What the connection of a call has not read of its answers.
+    /// The tracker of unread responses on the call's connection.
     fn unread<M>(&self, request: &Request<M>) -> Arc<Unread> {
         let known = request.extensions().get::<Arc<Unread>>().cloned();
         known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.intake)))
@@ -48,14 +48,14 @@ impl KvService {
         Ok(Reader { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
     }
 
-    /// Checks a message, asks the pump, and waits for its reply.
+    /// Validates a message, sends it to the event loop, and waits for the reply.
     async fn ask<M>(
         &self,
         request: Request<M>,
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
     ) -> Result<(Reply, Seals), Fault> {
         let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
-        // Clients with a retry policy add it from the second attempt on.
+        // gRPC clients with a retry policy add this header from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
         let timeout = timeout_of(request.metadata());
         let span = handle
@@ -68,12 +68,12 @@ impl KvService {
         let seals = handle.seals(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Whether there is room: the answer itself takes it, and is made before another call has a turn.
+        // Only check that memory is available. The response body is charged right after this, before the task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, seals))
     }
 
-    /// Checks a message, and counts it if it is malformed.
+    /// Validates a message, and counts it if it is malformed.
     fn check<T>(&self, caller: &Caller, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
         let handle = &self.handle;
         convert::check(handle, caller, check).inspect_err(|fault| {
@@ -104,7 +104,8 @@ impl Kv for KvService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let (reply, seals) = self.ask(request, |checker, message| checker.get(message)).await?;
         match convert::found(reply, &seals) {
-            // An error's details travel in headers, where clients take only a few KiB.
+            // Return a large context in a normal response: error details travel in headers, which clients limit to a
+            // few KiB.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
                 Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
             }

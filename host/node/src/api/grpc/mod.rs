@@ -1,4 +1,4 @@
-//! The gRPC surface: `Kv`, `Admin` and `Access` of `mks.v1`, server reflection, and the standard health service.
+//! The gRPC API: `Kv`, `Admin` and `Access` of `mks.v1`, server reflection, and the standard health service.
 
 mod refusal;
 mod session;
@@ -27,18 +27,18 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-/// How often the health service looks whether the node is ready.
+/// How often the health service checks whether the node is ready.
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
 
-/// The names that the health service knows; the empty one means the whole node.
+/// The service names that the health service reports on. The empty name means the whole node.
 const HEALTH_NAMES: [&str; 4] = ["", "mks.v1.Kv", "mks.v1.Admin", "mks.v1.Access"];
 /// The largest message of the service `Access`, which clients without a credential can reach.
 const ACCESS_BYTES_MAX: usize = 64 << 10;
 
-/// Serves gRPC to clients until `shutdown`, then lets what is under way finish for a bounded time.
+/// Serves gRPC to clients until `shutdown`, then gives open calls a limited time to finish.
 ///
 /// # Errors
-/// When the descriptors for reflection can't be read, which a test rules out.
+/// If the descriptors for reflection can't be decoded, which a test rules out.
 pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
@@ -76,7 +76,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Follows the node's readiness. Never returns.
+/// Keeps the health status in line with the node's readiness. Never returns.
 async fn watch_health(handle: &Handle, reporter: &HealthReporter) {
     let mut period = tokio::time::interval(HEALTH_PERIOD);
     let mut shown = ServingStatus::NotServing;

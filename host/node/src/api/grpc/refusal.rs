@@ -1,4 +1,4 @@
-//! What the epoch log refuses, as errors for clients.
+//! Converts the errors of proposals to the epoch log into errors for clients.
 
 use crate::cluster::epoch_log::ProposeError;
 use crate::format::fault::{Fault, Reason};

@@ -1,9 +1,11 @@
-//! `Kv.Session`: pipelined operations with the client's own numbers, answered out of order.
+//! `Kv.Session`: a bidirectional stream that pipelines operations. Results arrive in any order, matched by the client's
+//! ids.
 //!
-//! A session is one stream that is polled, and nothing else: no task and no channel per operation. What the pump
-//! answers gathers in one queue; whenever the connection has room for a response, everything that lies there goes into
-//! it. Flow control is HTTP/2's own: the session does not read while its window is full, and is not even polled while
-//! the client does not read. What the pump answers meanwhile takes the room that there is for [`Unread`] answers.
+//! A session is a single polled stream, with no task or channel per operation. The event loop's replies collect in one
+//! queue. Whenever the connection can send, the queued results are batched into one response.
+//!
+//! Flow control relies on HTTP/2. The session stops reading while its window is full, and is not polled while the
+//! client does not read. Replies that arrive meanwhile count against the memory limit for [`Unread`] responses.
 
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::Seals;
@@ -24,50 +26,49 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Code, Status, Streaming};
 
-/// Operations that one session lets be under way at once.
+/// The most operations in flight in one session.
 pub const SESSION_WINDOW: usize = 1_024;
-/// Results of one response at most.
+/// The most results in one response.
 const RESULTS_MAX: usize = 256;
-/// A response is closed once it is as long as this ...
+/// A response takes no further result once it has reached this size.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// ... and before a result that would make it longer than this: many clients refuse messages above 4 MiB. The rest is
-/// for the lengths of the results.
+/// A result that would take a response beyond this size goes into the next response, because many clients reject
+/// messages above 4 MiB. The 4 KiB margin is for the results' length prefixes.
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
-/// What a result without bytes of users takes at most.
+/// An upper bound on the size of a result, excluding values and tokens.
 const SMALL_RESULT_BYTES: usize = 64;
-/// What the first results are taken for: the whole window fits into the room of a node with little to do.
+/// The initial estimate of a result's size. With this estimate, an idle node has memory for the whole window.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
-/// Frames read in one go before other sessions get their turn.
+/// The most request messages that one poll reads before it yields to other sessions.
 const FRAMES_PER_TURN: usize = 64;
 
-/// Where requests come from.
 type Inbound = Streaming<SessionRequest>;
 
-/// One open session: the stream of its responses. Dropping it drops what is under way.
+/// One open session, as the stream of its responses. Dropping it discards the results of operations in flight.
 pub(super) struct Session<I = Inbound> {
     handle: Handle,
     caller: Arc<Caller>,
-    /// `None` once the client has said all it will say, or the node stops.
+    /// `None` once the client has closed its side of the stream, or the node is stopping.
     inbound: Option<I>,
-    /// Operations of messages above the limit.
+    /// The operations that arrived in oversized messages.
     refused: Arc<Refused>,
-    /// Why no more can be read. The client hears it after the results of what had started.
+    /// The error that ended the request stream. The client receives it after the results of all started operations.
     broken: Option<Status>,
     stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     welcomed: bool,
-    /// Operations of the last frame for which the window had no room yet.
+    /// Operations of the latest request message that have not started, because the window is full.
     waiting: std::vec::IntoIter<SessionOperation>,
-    /// Operations that the pump has and has not answered.
+    /// The number of operations that the event loop has not answered yet.
     under_way: usize,
     sender: mpsc::UnboundedSender<SessionReply>,
     replies: mpsc::UnboundedReceiver<SessionReply>,
-    /// Only there so that its memory is used again.
+    /// A buffer for receiving replies, kept to reuse its allocation.
     taken: Vec<SessionReply>,
-    /// Results on their way to the client, with the room that they take.
+    /// Results that are ready to send, each with its memory reservation.
     ready: VecDeque<(SessionResult, Option<Held>)>,
-    /// What the connection has not read, of this session and of all its other calls.
+    /// Tracks the unread responses of the whole connection, including its other calls.
     unread: Arc<Unread>,
-    /// Size of the largest results of late, bytes.
+    /// A decaying maximum of the recent result sizes.
     result_bytes: usize,
     _open: Open,
 }
@@ -103,14 +104,14 @@ impl<I> Session<I> {
         }
     }
 
-    /// True while another operation may start: fewer than the window are under way or unread by the client, and
-    /// fewer still where results are large, as far as the last ones foretell the next.
+    /// Whether another operation may start. The operations in flight and the unsent results must fit into the window.
+    /// The window shrinks if recent results were large, so that the next ones fit into the available memory.
     fn has_room(&self) -> bool {
         let room = (self.unread.room() / self.result_bytes).clamp(1, SESSION_WINDOW);
         self.under_way + self.ready.len() < room
     }
 
-    /// Takes what the pump has answered.
+    /// Moves the event loop's replies into `ready`.
     fn take_replies(&mut self, cx: &mut Context<'_>) {
         let limit = RESULTS_MAX.saturating_sub(self.ready.len());
         if limit == 0 {
@@ -130,7 +131,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// Starts operations that wait while there is room.
+    /// Starts waiting operations while the window has capacity.
     fn start_waiting(&mut self) {
         if self.waiting.len() == 0 {
             return;
@@ -158,7 +159,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// Answers the operations of messages above the limit.
+    /// Fails the operations that arrived in oversized messages.
     fn refuse_oversized(&mut self) {
         for (ids, fault) in self.refused.take() {
             self.handle.metrics.malformed(Surface::Grpc);
@@ -166,7 +167,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// The node stops: what has not started never will, and its client hears so.
+    /// Stops reading because the node is stopping, and fails the operations that have not started.
     fn stop(&mut self) {
         self.inbound = None;
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
@@ -175,7 +176,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// What lies ready, as far as it fits into one response. A result that fits into none goes alone.
+    /// Builds one response from as many ready results as fit. A result above the size limit is sent alone.
     fn response(&mut self) -> SessionResponse {
         let mut bytes = 0;
         let mut results = Vec::with_capacity(self.ready.len().min(RESULTS_MAX));
@@ -185,20 +186,20 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // An error foretells nothing: it may stand for a result that was too large.
+            // Errors do not update the estimate, because an error may have replaced a result that was too large.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
-                // It forgets a large result within some hundred small ones.
+                // The estimate forgets a large result within a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // What a result held is given back here: the response is written out, and counts, in the same turn.
+            // This releases the result's reservation. The response body is charged instead, within the same poll.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }
     }
 }
 
-/// Without walking through what is small anyway.
+/// The approximate encoded size of a result. Results that are always small skip the exact computation.
 fn result_bytes(result: &SessionResult) -> usize {
     match &result.result {
         Some(session_result::Result::Written(written)) => {
@@ -212,7 +213,7 @@ fn result_bytes(result: &SessionResult) -> usize {
 }
 
 impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Session<I> {
-    /// Reads frames while there is room and starts what they ask for. Returns when there is nothing more to do now.
+    /// Reads request messages and starts their operations, until the window is full or no message is available.
     fn read(&mut self, cx: &mut Context<'_>) {
         for _ in 0..FRAMES_PER_TURN {
             self.start_waiting();

@@ -1,4 +1,4 @@
-//! The calls of `mks.v1.Admin` that only read, in the JSON mapping of protobuf; and the login of the dashboard.
+//! The read-only calls of `mks.v1.Admin` in protobuf's JSON mapping, and the dashboard's login.
 
 use super::answer::Refusal;
 use super::keys::{query, read_body};
@@ -51,7 +51,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
     ]
 }
 
-/// `GET /v1/admin/ring?keyspace=&key=`: all partitions, or that of one key.
+/// `GET /v1/admin/ring?keyspace=&key=`: all partitions, or the partition of one key.
 async fn ring(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
     let answer = async {
         let mut params = Params::parse(query(&uri), &["keyspace", "key"])?;

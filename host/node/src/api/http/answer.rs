@@ -13,15 +13,15 @@ use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::context_text;
 use serde_json::{Value, json};
 
-/// Seconds after which trying again makes sense when the reason passes.
+/// The seconds that a client should wait before it retries after a transient error.
 const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
-/// What a reader of a causal keyspace has seen, and what a writer there says that it has seen: a token, as base64url.
+/// The header with the causal context token, in base64url. A read returns it, and a write sends it back.
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("mks-context");
-/// A session token, as base64url.
+/// The header with the session token, in base64url.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("mks-session");
 
-/// Makes nginx pass on each part of a stream at once.
+/// Disables buffering in nginx, so that it forwards each part of a stream immediately.
 pub(super) const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
@@ -30,23 +30,23 @@ pub(super) fn error_json(fault: &Fault) -> Value {
     json!({ "error": { "reason": fault.reason.word(), "message": fault.message } })
 }
 
-/// Why there is no good answer.
+/// An HTTP error response.
 #[derive(Debug)]
 pub(super) struct Refusal {
     status: StatusCode,
     reason: &'static str,
     message: String,
-    /// Owners that certainly did it, that were needed, of all, and hints; where owners were asked.
+    /// For a quorum error: the numbers of acknowledgements, required acknowledgements, owners and hints.
     tally: Option<[u8; 4]>,
     passes: bool,
     blames_input: bool,
-    /// Of an absent key.
+    /// The context token of a key that was not found.
     context: Bytes,
     session: Bytes,
 }
 
 impl Refusal {
-    /// A refusal of something that no client should have sent.
+    /// Creates an error for an invalid request.
     pub(super) fn new(status: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             status,
@@ -60,12 +60,12 @@ impl Refusal {
         }
     }
 
-    /// The same request may succeed a moment later; the client is not to blame.
+    /// Marks the error as transient and not caused by the client, so a retry may succeed.
     pub(super) fn passing(self) -> Self {
         Self { passes: true, blames_input: false, ..self }
     }
 
-    /// The response, after the counter for nonsense went up if it is.
+    /// Builds the response, and counts the request as malformed if the client's input caused the error.
     pub(super) fn counted(self, handle: &Handle) -> Response {
         if self.blames_input {
             handle.metrics.malformed(Surface::Http);
@@ -117,7 +117,7 @@ impl IntoResponse for Refusal {
                 response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
             }
         }
-        // Some clients and proxies drop an answer with longer headers. The context is in the body as well.
+        // Some clients and proxies drop a response with longer headers. The body has the context too.
         if self.context.len() <= CONTEXT_BYTES_MAX {
             put_token(response.headers_mut(), CONTEXT, &self.context);
         }

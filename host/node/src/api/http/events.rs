@@ -1,5 +1,5 @@
-//! A watch as server-sent events. A browser's `EventSource` connects again after any answer with 200, and gives up
-//! after all others.
+//! Sends a watch as server-sent events. A browser's `EventSource` reconnects after a response with status 200, and
+//! gives up after any other status.
 
 use super::answer::{UNBUFFERED, error_json};
 use crate::format::fault::Fault;
@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 pub(super) const WATCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/watch";
-/// The pause of a browser after an error.
+/// How long a browser waits before it reconnects after an error.
 const RETRY: Duration = Duration::from_secs(1);
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 
@@ -38,7 +38,7 @@ fn error(json: &str) -> Event {
     Event::default().event("error").data(json).retry(RETRY)
 }
 
-/// Sends a refusal that passes by itself as an event, so that a browser tries again.
+/// Turns a transient error response into an error event, so that a browser reconnects.
 pub(super) async fn keep_trying(request: Request<Body>, next: Next) -> Response {
     let response = next.run(request).await;
     if !matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

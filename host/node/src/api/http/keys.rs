@@ -1,4 +1,5 @@
-//! Keys and values: raw bodies under `/v1`, and `/get` and `/set` for a first try with a browser or `curl`.
+//! The handlers that read and write single keys: raw bodies under `/v1`, and `/get` and `/set` for a first try with a
+//! browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
 use super::params::{Params, keyspace_and_key, token_of};
@@ -28,19 +29,19 @@ use mks_proto::v1::{
 };
 use serde_json::json;
 
-/// Hybrid logical clock of a version, as [`mks_proto::v1::Version::written`] has it.
+/// The header with a version's timestamp, in the format of [`mks_proto::v1::Version::written`].
 const WRITTEN: HeaderName = HeaderName::from_static("mks-written");
-/// Unix milliseconds; absent: never.
+/// The header with a value's expiry time in Unix milliseconds. Absent if the value never expires.
 const EXPIRES_MS: HeaderName = HeaderName::from_static("mks-expires-ms");
-/// How many other versions no resolver settled; absent: none.
+/// The header with the number of additional siblings. Absent if there are none.
 const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
-/// Browsers must not take a stored value for a page of ours.
+/// Stops browsers from interpreting a stored value as a web page of this node.
 const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
 /// Headers that make a write conditional or partial. Ignoring one would replace a value against the client's will.
 const UNSUPPORTED: [HeaderName; 4] = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE];
 
-/// What every write may choose.
+/// The query parameters that every write accepts.
 const WRITE_PARAMS: [&str; 6] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
@@ -73,7 +74,7 @@ pub(super) async fn put(
         let mut params = Params::parse(query(&uri), &known)?;
         let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = |value| PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
-        // Whatever is wrong with the rest is said before the body is read.
+        // Validate the rest of the request before reading the body.
         check(&handle, &caller, |checker| checker.preview().put(request(Bytes::new())))?;
         let value = read_body(&handle, body, handle.limits.value_bytes_max).await?;
         write(&handle, &caller, |checker| checker.put(request(value))).await
@@ -133,7 +134,7 @@ pub(super) async fn set_text(
         let (mut key, mut value) = (params.take("key"), params.take("value"));
         let options = Some(write_options(&mut params, &headers)?);
         if method == Method::POST && value.is_none() {
-            // Every byte of a form may take three.
+            // Percent-encoding can triple the size of a form.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
             let body = read_body(&handle, body, max).await?;
             if is_form(&headers) && key.is_none() {
@@ -155,7 +156,7 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let seals = handle.seals(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Whether there is room: the answer itself takes it, and is made before anybody else has a turn.
+    // Only check that memory is available. The response body is charged right after this, before the task yields.
     drop(Unread::new(handle.intake.clone()).hold(&reply)?);
     Ok(convert::found(reply, &seals)?)
 }
@@ -170,7 +171,8 @@ async fn write(
     Ok(convert::written(handle.call(request).await, &seals)?)
 }
 
-/// The whole body, refused as soon as it is known to be too long: where its length is announced, before any of it.
+/// Reads a whole body, and rejects it as soon as it exceeds `max`. If the announced length is too large, nothing is
+/// read.
 pub(super) async fn read_body(handle: &Handle, body: Body, max: usize) -> Result<Bytes, Refusal> {
     let too_large = |bytes: u64| Fault::from(OpError::TooLarge { what: "the value", bytes, max: max as u64 });
     let announced = body.size_hint().lower();
@@ -232,7 +234,7 @@ pub(super) fn session_of(headers: &HeaderMap) -> Result<Bytes, Fault> {
     }
 }
 
-/// What the writer says that it has seen.
+/// The causal context token of a write. Empty if the header is absent.
 fn context_of(headers: &HeaderMap) -> Result<Bytes, Fault> {
     let token = headers.get(CONTEXT).map(|value| context_text::from_text(value.as_bytes())).transpose();
     Ok(token
@@ -258,8 +260,7 @@ fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Response {
     result.unwrap_or_else(|refusal| refusal.counted(handle))
 }
 
-/// One value as it is. Of several nobody can say which is meant: then all of them as JSON, under the status that says
-/// so.
+/// Responds with the raw value. If the key has siblings, responds with all of them as JSON and status 300 instead.
 fn raw(found: GetResponse, kind: &'static str) -> Response {
     if !found.siblings.is_empty() {
         return siblings(found);
@@ -278,7 +279,7 @@ fn raw(found: GetResponse, kind: &'static str) -> Response {
 
 fn siblings(found: GetResponse) -> Response {
     let others = found.siblings.len();
-    // Clocks are strings: JSON numbers of many readers end at 2^53.
+    // Timestamps are strings, because many JSON parsers lose precision above 2^53.
     let sibling = |version: Version| {
         json!({
             "value": std::str::from_utf8(&version.value).ok(),
@@ -295,7 +296,7 @@ fn siblings(found: GetResponse) -> Response {
     response
 }
 
-/// The clock is a string: JSON numbers of many readers end at 2^53.
+/// The response to a write. The timestamp is a string, because many JSON parsers lose precision above 2^53.
 fn written_json(written: WriteResponse) -> Response {
     let stamp = written.written.to_string();
     let json = json!({ "written": stamp, "acks": written.acks, "hints": written.hints });

@@ -1,4 +1,4 @@
-//! Queries: a page as JSON, a whole keyspace as JSON lines, changes as server-sent events.
+//! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
 use super::answer::{Refusal, UNBUFFERED, error_json};
 use super::keys::{query, session_of};
@@ -50,8 +50,8 @@ pub(super) async fn range(
 
 /// `GET /v1/keyspaces/{keyspace}/scan?show=&segment=&segments=&next=&limit=&bytes_per_second=`
 ///
-/// A line for each key, and after each part a line with the token behind it. The last line has the token `null`, or the
-/// error that ended it.
+/// Sends one line per key, and after each chunk a line with the token that resumes the scan. The last line has the
+/// token `null`, or the error that ended the scan.
 pub(super) async fn scan(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -79,7 +79,8 @@ pub(super) async fn scan(
 
 /// `GET /v1/keyspaces/{keyspace}/watch?key=&sort=&prefix=&existing=&show=&segment=&segments=&token=`
 ///
-/// One event for each message of the watch. Its id is the token, so a browser's `EventSource` resumes by itself.
+/// Sends one event per message of the watch. The event id is the token, so a browser's `EventSource` resumes
+/// automatically.
 pub(super) async fn watch(
     State(handle): State<Handle>,
     Extension(caller): Called,

@@ -1,6 +1,7 @@
-//! The HTTP surface: keys and values for `curl`, the dashboard, and the pages for probes and Prometheus.
+//! The HTTP API: keys and values for `curl`, the dashboard, health probes and Prometheus metrics.
 //!
-//! It builds the same messages as a gRPC client and hands them to the same checks, so that both surfaces refuse alike.
+//! The handlers build the same protobuf messages as a gRPC client and run the same checks, so both APIs reject the same
+//! requests.
 
 mod answer;
 pub mod params;
@@ -44,21 +45,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a connection may take to send the headers of a request, and be quiet between two.
+/// How long a client may take to send a request's headers, and how long a connection may be idle between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the body of a request may take to arrive.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADERS_MAX: usize = 64;
-/// Request line and headers together; keys of 4 KiB fit, percent-encoded.
+/// The limit for the request line and headers together. A percent-encoded key of 4 KiB fits.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// The description of this API, for tools that show it or generate clients.
 const OPENAPI: &str = include_str!("../../../../../proto/openapi.json");
 
-/// Serves HTTP until `shutdown`, then lets what is under way finish for a bounded time.
+/// Serves HTTP until `shutdown`, then gives open requests a limited time to finish.
 ///
 /// # Errors
-/// None yet: whatever goes wrong concerns one connection only.
+/// Never: an error affects only its own connection.
 pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
@@ -168,7 +169,7 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
         .with_state(handle)
 }
 
-/// The routes of a connection beyond the limit.
+/// The routes for connections beyond the limit: the health probes work, and all other requests fail as busy.
 fn probes(handle: Handle) -> Router {
     let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
     let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
@@ -190,14 +191,14 @@ async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: R
 /// The caller of a request, for its handler.
 type Called = Extension<Arc<Caller>>;
 
-/// Every request passes here before its body is read.
+/// Authenticates and authorizes every request before its body is read.
 async fn authorize(
     State(route): State<&'static str>,
     Extension(client): Extension<Arc<Connection>>,
     mut request: Request<Body>,
     next: Next,
 ) -> Response {
-    // The dashboard has a login form, and a challenge would open the browser's own.
+    // The dashboard has its own login form. A Basic challenge would open the browser's login dialog instead.
     let is_script = request.headers().contains_key("x-requested-with");
     let mut response = match Caller::admit(&client, route, request.headers()).await {
         Ok(caller) => {
@@ -212,12 +213,12 @@ async fn authorize(
     response
 }
 
-/// The process lives; that is all.
+/// The liveness probe, which shows only that the process is running.
 async fn health() -> &'static str {
     "ok\n"
 }
 
-/// Whether clients are served, and if not why.
+/// The readiness probe. If the node is not ready, the response has the reason.
 async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Response {
     let why = match status::not_ready(&handle) {
         None => return "ready\n".into_response(),

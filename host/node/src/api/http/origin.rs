@@ -1,8 +1,8 @@
-//! What web pages may do. A page of another site must not write through the browser of a user who can reach this node,
-//! unless `listen.http_origins` names it.
+//! Protects against cross-site request forgery (CSRF). A page of another site must not write through the browser of a
+//! user who can reach this node, unless `listen.http_origins` lists that site.
 //!
-//! Browsers say in `Sec-Fetch-Site` how the page relates to this node, but not over plain HTTP, except on localhost.
-//! They say in `Origin` where the page is from, but not with a GET. So three checks are needed, one for each case.
+//! Browsers send `Sec-Fetch-Site`, but not over plain HTTP except to localhost. They send `Origin`, but not with a GET.
+//! So there are three checks: one for each header, and a confirmation page if both are missing.
 
 use super::answer::Refusal;
 use axum::Router;
@@ -15,20 +15,20 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
-/// The form sends the same address as a POST, with an `Origin`.
+/// The confirmation page. Its form repeats the request as a POST, which has an `Origin` header.
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
     <p>This address writes a value. Nothing was written yet.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";
-/// No other page may show the button as if it were its own.
+/// Prevents clickjacking: other pages may not embed the confirmation page.
 const NO_FRAMES: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-frame-options"), HeaderValue::from_static("DENY"));
 
-/// Headers of answers that a page of another origin may read.
+/// The response headers that a page of another origin may read.
 const EXPOSED: [&str; 6] =
     ["mks-written", "mks-expires-ms", "mks-context", "mks-siblings", "mks-session", "retry-after"];
 const PREFLIGHT_KEPT: Duration = Duration::from_secs(600);
 
-/// Lets pages of the `allowed` origins read answers, and use all methods and headers (CORS).
+/// Lets pages of the `allowed` origins read responses, and use all methods and headers (CORS).
 pub(super) fn share(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     if allowed.is_empty() {
         return router;
@@ -45,8 +45,8 @@ pub(super) fn share(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     router.layer(cors)
 }
 
-/// Refuses a write that a page of another site asks for. Pages of the node's own address and of the `allowed` origins
-/// may write, and so may all clients that are not browsers.
+/// Rejects a write from a page of another site. The node's own pages, pages of the `allowed` origins, and clients that
+/// are not browsers may write.
 pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusal> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let (site, origin) = (text(SEC_FETCH_SITE), text(ORIGIN.as_str()));
@@ -72,15 +72,15 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     Err(Refusal::new(StatusCode::FORBIDDEN, "CROSS_SITE", message))
 }
 
-/// The answer to a GET that would write, from a browser that does not say which page asks: a button to confirm it.
+/// Returns a confirmation page if a browser sends a writing GET with neither `Sec-Fetch-Site` nor `Origin`.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
     let browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     let silent = !headers.contains_key(SEC_FETCH_SITE) && !headers.contains_key(ORIGIN);
     (browser && silent).then(|| (StatusCode::FORBIDDEN, [NO_FRAMES], Html(CONFIRM)).into_response())
 }
 
-/// Compares two origins, such as `http://10.0.0.1:7402`. Where one has no scheme, as `Host` has none, host and port
-/// decide.
+/// Compares two origins, such as `http://10.0.0.1:7402`. If either has no scheme, like a `Host` header, only host and
+/// port are compared.
 fn is_same(one: &str, other: &str) -> bool {
     let parts = |text: &str| {
         let text = text.trim().trim_end_matches('/').to_ascii_lowercase();

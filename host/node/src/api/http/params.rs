@@ -1,4 +1,4 @@
-//! Names and bytes from paths, query strings and forms: decoded once, never as text unless they must be.
+//! Parses paths, query strings and forms. Each value is percent-decoded once, and stays bytes unless it must be text.
 
 use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
@@ -7,16 +7,15 @@ use mks_proto::v1::{Durability, Key, RangeRequest, ReadOptions, ScanRequest, Sco
 use percent_encoding::percent_decode;
 use std::str::FromStr;
 
-/// What stands in a query string or form.
+/// The parameters of a query string or form.
 #[derive(Debug, Default)]
 pub struct Params(Vec<(String, Bytes)>);
 
 impl Params {
-    /// Reads `name=value&...`. A name that is not in `known`, or there twice, is an error: a mistyped `w` must not
-    /// silently become the default.
+    /// Parses `name=value&...`.
     ///
     /// # Errors
-    /// The first parameter that is unknown or there twice.
+    /// If a name is repeated or is not in `known`. A mistyped `w` must not silently select the default.
     pub fn parse(text: &[u8], known: &[&str]) -> Result<Self, Fault> {
         let mut params: Vec<(String, Bytes)> = Vec::new();
         for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
@@ -34,7 +33,7 @@ impl Params {
         Ok(Self(params))
     }
 
-    /// Takes the bytes of a parameter out.
+    /// Removes a parameter and returns its value.
     #[must_use]
     pub fn take(&mut self, name: &str) -> Option<Bytes> {
         let position = self.0.iter().position(|(other, _)| other == name)?;
@@ -82,10 +81,10 @@ impl Params {
         Ok(Bytes::copy_from_slice(&id.to_be_bytes()))
     }
 
-    /// What a write may choose, beside the context that its headers may have.
+    /// Parses the options of a write. `context` is the token from the request's header.
     ///
     /// # Errors
-    /// The first one that does not read.
+    /// If a parameter is malformed.
     pub fn write_options(&mut self, context: Bytes) -> Result<WriteOptions, Fault> {
         Ok(WriteOptions {
             w: self.number("w")?,
@@ -102,10 +101,10 @@ impl Params {
         })
     }
 
-    /// A page of the sort keys of `partition_key`.
+    /// Parses a request for a page of the sort keys of `partition_key`.
     ///
     /// # Errors
-    /// The first parameter that is unknown or does not read.
+    /// If a parameter is unknown or malformed.
     pub fn range(query: &[u8], keyspace: String, partition_key: Bytes) -> Result<RangeRequest, Fault> {
         const KNOWN: [&str; 10] =
             ["prefix", "start", "end", "reverse", "limit", "show", "next", "r", "node_confirms", "deadline_ms"];
@@ -123,10 +122,10 @@ impl Params {
         })
     }
 
-    /// A scan of a keyspace.
+    /// Parses a request to scan a keyspace.
     ///
     /// # Errors
-    /// The first parameter that is unknown or does not read.
+    /// If a parameter is unknown or malformed.
     pub fn scan(query: &[u8], keyspace: String) -> Result<ScanRequest, Fault> {
         const KNOWN: [&str; 9] =
             ["show", "segment", "segments", "next", "limit", "bytes_per_second", "r", "node_confirms", "deadline_ms"];
@@ -143,10 +142,11 @@ impl Params {
         })
     }
 
-    /// A watch of a keyspace; with `key`, of a partition key; with `sort` or `prefix` too, of some of its sort keys.
+    /// Parses a request to watch a keyspace. `key` narrows the watch to one partition key, and `sort` or `prefix` to
+    /// some of its sort keys.
     ///
     /// # Errors
-    /// The first parameter that is unknown or does not read.
+    /// If a parameter is unknown or malformed.
     pub fn watch(query: &[u8], keyspace: String) -> Result<WatchRequest, Fault> {
         const KNOWN: [&str; 8] = ["key", "sort", "prefix", "existing", "show", "segment", "segments", "token"];
         let mut params = Self::parse(query, &KNOWN)?;
@@ -187,10 +187,10 @@ impl Params {
         self.take(name).map_or(Ok(Bytes::new()), |text| token_of(name, &text))
     }
 
-    /// What a read may choose.
+    /// Parses the options of a read.
     ///
     /// # Errors
-    /// The first one that does not read.
+    /// If a parameter is malformed.
     pub fn read_options(&mut self) -> Result<ReadOptions, Fault> {
         Ok(ReadOptions {
             r: self.number("r")?,
@@ -201,24 +201,24 @@ impl Params {
     }
 }
 
-/// The bytes of a token in the parameter or header `name`.
+/// Decodes the token in the parameter or header `name`.
 pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
     let bad = |_| Fault::new(Reason::BadToken, format!("{name} is no token; send it whole, as an answer had it"));
     context_text::from_text(text).map_err(bad)
 }
 
-/// Keyspace and key of a path `/v1/keyspaces/{keyspace}/keys/{key}`. The key may be any bytes, percent-encoded.
+/// The keyspace and key of a path `/v1/keyspaces/{keyspace}/keys/{key}`. The key may be any bytes, percent-encoded.
 ///
 /// # Errors
-/// Another path, or a name of a keyspace that is no text.
+/// If the path has another form, or the keyspace name is not UTF-8.
 pub fn keyspace_and_key(path: &str) -> Result<(String, Bytes), Fault> {
     parts_of(path, "keys")
 }
 
-/// The same of a path `/v1/keyspaces/{keyspace}/range/{key}`.
+/// The keyspace and partition key of a path `/v1/keyspaces/{keyspace}/range/{key}`.
 ///
 /// # Errors
-/// As above.
+/// If the path has another form, or the keyspace name is not UTF-8.
 pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
     parts_of(path, "range")
 }
@@ -226,7 +226,7 @@ pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
 /// The keyspace of a path `/v1/keyspaces/{keyspace}/{what}`.
 ///
 /// # Errors
-/// As above.
+/// If the path has another form, or the keyspace name is not UTF-8.
 pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
     parts_of(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
 }
@@ -241,7 +241,7 @@ fn parts_of(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
     Ok((keyspace.into_owned(), percent_decode(key.as_bytes()).collect::<Vec<u8>>().into()))
 }
 
-/// Percent-encoding with `+` for a space, as forms and query strings have it.
+/// Decodes percent-encoding with `+` for a space, as used in forms and query strings.
 fn decode_form(bytes: &[u8]) -> Bytes {
     let spaced: Vec<u8> = bytes.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
     percent_decode(&spaced).collect::<Vec<u8>>().into()
@@ -268,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_or_there_twice_is_refused() {
+    fn an_unknown_or_repeated_parameter_is_rejected() {
         for text in [&b"key=1&key=2"[..], b"kye=1", b"key=1&%ff=2", b"=1"] {
             assert!(Params::parse(text, &["key"]).is_err(), "{}", String::from_utf8_lossy(text));
         }
     }
 
     #[test]
-    fn options_that_are_no_numbers_are_refused() {
+    fn a_malformed_write_option_is_rejected() {
         let known = ["w", "durability", "deadline_ms", "ttl_ms", "request_id", "sloppy"];
         for text in
             ["sloppy=yes", "w=-1", "w=two", "w=", "w=4294967296", "durability=disk", "deadline_ms=1.5", "request_id=00"]

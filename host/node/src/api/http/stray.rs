@@ -1,4 +1,4 @@
-//! gRPC clients that were given the HTTP port: they learn the address for clients instead of losing the connection.
+//! Answers gRPC clients that connect to the HTTP port by mistake, with an error that names the gRPC address.
 
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
@@ -11,21 +11,21 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 
-/// How long such a client may stay.
+/// How long a misdirected gRPC connection stays open.
 const STAY: Duration = Duration::from_secs(10);
-/// Calls that it may make at once.
+/// The most concurrent calls on a misdirected connection.
 const STREAMS_MAX: u32 = 8;
 
-/// True when a client begins as in HTTP/2, which gRPC needs and this port does not speak.
+/// Whether the client starts with the HTTP/2 preface. gRPC needs HTTP/2, which this port does not serve.
 pub(super) async fn speaks_http2(stream: &Stream) -> bool {
-    // With TLS, the handshake has refused such a client.
+    // With TLS, the handshake has already rejected HTTP/2 clients.
     let Some(stream) = stream.plain() else { return false };
     let mut head = [0; 4];
-    // A client sends its first bytes together. Where they come one by one, the parser of HTTP/1 refuses them.
+    // Clients send their first bytes together. If the bytes arrive separately, the HTTP/1 parser rejects them.
     matches!(stream.peek(&mut head).await, Ok(4) if head == *b"PRI ")
 }
 
-/// Answers every call with the address that is for clients, where this node knows it.
+/// Fails every call with an error that names this node's gRPC address, if the address is known.
 pub(super) async fn redirect(stream: Stream, clients: Option<String>) {
     let right = clients.map_or_else(|| "see [listen] client".to_owned(), |address| format!("it is {address}"));
     let status = Status::unimplemented(format!("this is the HTTP port of a node; gRPC has its own port: {right}"));
@@ -35,7 +35,7 @@ pub(super) async fn redirect(stream: Stream, clients: Option<String>) {
     });
     let mut protocol = http2::Builder::new(TokioExecutor::new());
     let connection = protocol.max_concurrent_streams(STREAMS_MAX).serve_connection(TokioIo::new(stream), service);
-    // It fails where the client goes away, and then no client is left to tell.
+    // An error means that the client has disconnected, so there is nothing to report.
     drop(tokio::time::timeout(STAY, connection).await);
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use tonic_health::pb::health_client::HealthClient;
 
     #[tokio::test]
-    async fn a_grpc_client_learns_which_port_is_for_clients() {
+    async fn a_grpc_client_on_the_http_port_gets_the_grpc_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Another definition of a keyspace, and what it would move: mostly for another number of copies.
+//! Alters a keyspace, and plans the moves that an alteration would cause, mainly for a new replication factor.
 
 use super::AdminService;
 use super::keyspaces::{changed_keyspace, keyspace_response, named};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::Request;
 
-/// How long an alteration is tried again while others change the cluster.
+/// How long an alteration is retried while it races with other changes of the cluster.
 const ALTER_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
@@ -28,8 +28,8 @@ impl AdminService {
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
             match self.handle.epoch_log.propose(sign(entry)?).await {
-                // What was left out is filled in from another state than the log has by now: somebody else may have
-                // altered just that.
+                // The omitted settings were filled in from a stale state, and another client may have altered them
+                // since. Retry with the current state.
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))
                     if request.planned_in.is_none() && Instant::now() < deadline =>
                 {
@@ -44,7 +44,8 @@ impl AdminService {
         }
     }
 
-    /// Clients could not use values that the new version of a data type can't read.
+    /// Tests a new version of a data type on stored values. Clients could not use values that the new version can't
+    /// read.
     async fn try_data_type(&self, state: &State, id: KeyspaceId, keyspace: &Keyspace) -> Result<(), Fault> {
         let code = keyspace.resolver_hash;
         let is_new = |current: &Keyspace| current.is_of_same_type(keyspace) && current.resolver_hash != code;
@@ -79,8 +80,8 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..shown(&state, id, in_force, keyspace) })
     }
 
-    /// The keyspace as it is asked for, and the copies that it has as soon as that is agreed. What it can't have at
-    /// once is made by a change, and it has what it had until that has ended.
+    /// Returns the keyspace's id, the N, R and W that apply as soon as the entry commits, and the requested definition.
+    /// If the requested N, R and W need a ring change, the old ones apply until that change completes.
     fn altered(
         &self,
         state: &State,

@@ -9,7 +9,7 @@ use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
 
-/// Owners of each key where nobody says otherwise and the ring is wide enough.
+/// The default replication factor, if the ring is wide enough.
 const N_DEFAULT: u8 = 3;
 const RESOLVER_DEFAULT: &str = "lww";
 /// The resolver that leaves siblings to readers.
@@ -21,7 +21,7 @@ pub(super) fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDe
         .ok_or_else(|| Fault::invalid("the keyspace has no name; set one"))
 }
 
-/// Fills in what was left out.
+/// Validates a new keyspace's definition, and fills in defaults for omitted settings.
 pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
     let state = handle.state.load_full();
     let width = ring(&state)?.width();
@@ -53,7 +53,8 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     })
 }
 
-/// Keeps what was left out; but with another number of copies, quorums that were left out become majorities of it.
+/// Applies `changes` to a keyspace. Omitted settings keep their values, except that omitted quorums become majorities
+/// if N changes.
 pub(super) fn changed_keyspace(
     handle: &Handle,
     (current, has): (&Keyspace, Copies),
@@ -84,14 +85,14 @@ pub(super) fn changed_keyspace(
     })
 }
 
-/// A data type, or else a resolver, by its name: one that is part of every node, or a plugin.
+/// Finds a built-in or installed plugin by name: a data type if `typed` is set, otherwise a resolver.
 fn code(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
     let fits = |role: Role| (role == Role::DataType) == typed;
     let builtin = || handle.builtin.iter().filter(|(.., role)| fits(*role));
     if let Some(code) = builtin().find(|(known, ..)| known == name) {
         return Ok(code.clone());
     }
-    // The pump may hear of what was just armed a moment later.
+    // Read the epoch log directly: the event loop's state may not have a plugin that was just armed.
     let state = handle.epoch_log.watch().borrow().clone();
     if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
         return Ok((plugin.full_name(), hash, plugin.role));
@@ -103,12 +104,12 @@ fn code(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHas
     Err(Fault::new(Reason::UnknownResolver, message))
 }
 
-/// Whether owners keep all versions, for readers to settle.
+/// Whether owners keep all concurrent versions, for readers to resolve.
 fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.settles() || resolver == KEEP_SIBLINGS
 }
 
-/// Settings that contradict each other in a way that would lose writes, or pile them up, without a word.
+/// Rejects a combination of resolver and `causal` that would silently lose writes or accumulate siblings.
 fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(
@@ -124,7 +125,7 @@ fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     }
 }
 
-/// Lifetimes go with the last write, or with siblings.
+/// Rejects a lifetime (TTL) unless the keyspace uses last write wins or keeps siblings.
 fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
     if keyspace.ttl_ms == 0 || keyspace.takes_lifetimes() {
         return Ok(keyspace);
@@ -136,7 +137,7 @@ fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
     )))
 }
 
-/// A data type takes the place of a resolver.
+/// Rejects a definition that has both a data type and a resolver.
 fn check_typed(definition: &KeyspaceDefinition) -> Result<(), Fault> {
     match (&definition.data_type, &definition.resolver) {
         (Some(data_type), Some(resolver)) => Err(Fault::invalid(format!(

@@ -1,4 +1,4 @@
-//! Changes of the members: what they would move, how they are asked for, and what changed lately.
+//! Plans and requests membership changes, and lists the recent epochs.
 
 use super::rights::signed;
 use super::{AdminService, ring};
@@ -15,13 +15,13 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::Request;
 
-/// Wishes of one request at most.
+/// The most membership changes in one request.
 const WISHES_MAX: usize = 64;
-/// Plans that are made at the same time: each one solves a ring, which takes seconds for the largest clusters.
+/// Limits concurrent planning. Each plan computes a ring, which takes seconds for the largest clusters.
 static PLANS: Semaphore = Semaphore::const_new(2);
 
 impl AdminService {
-    /// What the log says, which the pump may not have seen yet.
+    /// The latest state of the epoch log, which can be newer than the event loop's.
     pub(super) fn agreed(&self) -> Arc<State> {
         Arc::clone(&self.handle.epoch_log.watch().borrow())
     }
@@ -38,7 +38,7 @@ impl AdminService {
         Ok(self.shown(state, &plan, self.notes(state, wishes)))
     }
 
-    /// Makes a plan, away from the tasks that serve.
+    /// Computes a plan on a blocking thread, so that it does not stall the tasks that serve requests.
     pub(super) async fn solved(
         &self,
         plan: impl FnOnce() -> Result<Plan, Refusal> + Send + 'static,
@@ -48,7 +48,8 @@ impl AdminService {
         plan.map_err(refused)
     }
 
-    /// All wishes are planned together first, so that none is granted where one of them can't be.
+    /// Proposes the requested membership changes. They are first planned together, so that none is proposed if any is
+    /// impossible.
     pub(super) async fn change(&self, request: Request<ChangeMembersRequest>) -> Result<ChangePlan, Fault> {
         let (sign, request) = signed(request);
         let state = self.agreed();
@@ -56,7 +57,8 @@ impl AdminService {
         let mut plan = self.planned(&state, &wishes).await?;
         let mut seen = request.planned_in.map(Epoch);
         for (granted, wish) in wishes.iter().enumerate() {
-            // The first one may move the epoch itself.
+            // Only the first entry is checked against the planned epoch, because that entry may itself advance the
+            // epoch.
             let entry = Entry::Change { wish: wish.clone(), seen: seen.take() };
             if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
                 let fault = match error {
@@ -94,7 +96,7 @@ impl AdminService {
         }
     }
 
-    /// What a request wants, as the log takes it.
+    /// Validates the changes of a request and converts them for the epoch log.
     fn wishes(&self, state: &State, wishes: Vec<v1::Wish>, force: bool) -> Result<Vec<Wish>, Fault> {
         ring(state)?;
         if wishes.is_empty() || wishes.len() > WISHES_MAX {
@@ -130,14 +132,14 @@ impl AdminService {
         })
     }
 
-    /// Whether a member answers gossip, as this node sees it; one that it has not heard of yet does.
+    /// Whether this node's gossip considers a member alive. A member that gossip does not know yet counts as alive.
     fn seems_alive(&self, state: &State, node: NodeId) -> bool {
         let view = self.handle.view.load();
         let peer = view.peers.iter().find(|peer| peer.node == node);
         state.members.contains_key(&node) && peer.is_none_or(|peer| peer.alive)
     }
 
-    /// What whoever asks should know.
+    /// Notes for the operator about the requested changes.
     fn notes(&self, state: &State, wishes: &[Wish]) -> Vec<String> {
         let away = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
         let note = |wish: &Wish| match wish {
@@ -164,7 +166,7 @@ impl AdminService {
     }
 }
 
-/// What a plan means for a node that does not answer gossip.
+/// The note for a plan that would move partitions to a node that is down.
 fn stalled(load: &Load) -> Option<String> {
     let Load { node, gains, .. } = load;
     (*gains > 0).then(|| {
@@ -176,8 +178,8 @@ fn stalled(load: &Load) -> Option<String> {
     })
 }
 
-/// The fault that ended a request after some of its wishes were granted. Such a request must not be repeated as it is,
-/// which clients do by themselves where a fault says that nothing was done.
+/// The error for a request that failed after some of its changes were accepted. The reason must not claim that nothing
+/// was done, because clients would then retry the whole request automatically.
 fn partly(granted: usize, wishes: usize, fault: Fault) -> Fault {
     if granted == 0 {
         return fault;
@@ -196,7 +198,8 @@ fn alive(node: NodeId) -> Fault {
     Fault::new(Reason::NodeAlive, message)
 }
 
-/// In a cluster that has its ring, what comes at the wrong moment is about a member's standing.
+/// Converts a refusal by the epoch log. Once the ring exists, [`Refusal::Order`] means that a member is in the wrong
+/// state.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::Standing, message),
@@ -218,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_says_when_partitions_would_move_to_a_node_that_is_down() {
+    fn a_plan_notes_when_partitions_would_move_to_a_node_that_is_down() {
         let load = Load { node: NodeId(3), before: 64, after: 96, gains: 32, loses: 0 };
         let note = stalled(&load).unwrap();
         assert!(note.contains("32 partitions would move to it") && note.contains("mks node leave 3 --dead"), "{note}");
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_was_granted_in_part_does_not_invite_a_repetition() {
+    fn a_partly_accepted_request_fails_with_a_code_that_is_not_retried() {
         let fault = || Fault::new(Reason::NoLeader, "no leader");
         assert_eq!(partly(0, 2, fault()), fault());
         let partly = partly(1, 2, fault());

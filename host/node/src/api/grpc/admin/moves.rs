@@ -1,4 +1,4 @@
-//! What moves: the change of the table that is under way, and this node's part of it.
+//! Reports the ring change that is in progress, and the partitions that this node is moving.
 
 use super::AdminService;
 use crate::service::status;
@@ -27,7 +27,7 @@ impl AdminService {
 
 fn table_change(change: &Change, view: Option<ChangeView>) -> TableChange {
     let left = change.waits.len() as u32;
-    // The pump may not have heard of it yet.
+    // The event loop may not have seen this change yet.
     let view = view.filter(|view| view.id == change.id);
     TableChange {
         id: change.id,

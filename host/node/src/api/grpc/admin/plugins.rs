@@ -1,4 +1,4 @@
-//! Plugins of the cluster: uploads, what became of them, and their end.
+//! Installs, lists, alters and removes the cluster's plugins.
 
 use super::rights::Sign;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
@@ -18,17 +18,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
 
-/// Digits of a hash that name a plugin.
+/// The fewest hex digits of a hash that may identify a plugin.
 const DIGITS_MIN: usize = 8;
-/// A piece that takes longer to arrive ends the upload: others wait for their turn.
+/// An upload is aborted if a piece takes longer than this to arrive, because other uploads may be waiting.
 const PIECE_WAIT: Duration = Duration::from_secs(10);
-/// How long an upload waits for the one before it.
+/// How long an upload waits for earlier uploads to finish.
 const TURN_WAIT: Duration = Duration::from_secs(30);
-/// Longest explanation of a refusal: it travels in the headers of the answer.
+/// The longest error message. It is limited because gRPC sends it in the response headers.
 const MESSAGE_BYTES_MAX: usize = 3 << 10;
 
 impl AdminService {
-    /// Takes an upload to its end, and says what it is.
+    /// Receives an upload, proposes the plugin to the epoch log, and returns its hash.
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
@@ -51,7 +51,8 @@ impl AdminService {
             bytes: about.bytes,
             role: about.role,
         };
-        // To its end, also when the client goes away: the log may name by then what only this node has.
+        // Finish the proposal even if the client disconnects: the epoch log may already list the plugin, which only
+        // this node has.
         let (admin, entry) = (self.clone(), sign(entry)?);
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;
@@ -73,7 +74,7 @@ impl AdminService {
     pub(super) async fn list_of_plugins(&self) -> ListPluginsResponse {
         let (state, plugins) = (self.latest(), &self.handle.plugins);
         let reader = Arc::clone(plugins);
-        // It reads all of them.
+        // Computing the fingerprint reads all plugins, so it runs on a blocking thread.
         let fingerprint = tokio::task::spawn_blocking(move || reader.fingerprint()).await.unwrap_or_default();
         let all = state.plugins.iter().map(|(hash, plugin)| shown(plugins, &state, *hash, plugin));
         ListPluginsResponse { plugins: all.collect(), fingerprint, node: self.handle.node.0 }
@@ -117,13 +118,13 @@ impl AdminService {
         Ok(AlterPluginResponse { plugin, epoch: state.epoch.0 })
     }
 
-    /// As the log has it now: the pump may hear of it a moment later.
+    /// The latest state of the epoch log, which can be newer than the event loop's.
     fn latest(&self) -> Arc<State> {
         self.handle.epoch_log.watch().borrow().clone()
     }
 }
 
-/// The whole upload; what is larger than it may be is refused as soon as that shows.
+/// Receives a whole upload. Rejects it as soon as its announced or received size exceeds `bytes_max`.
 async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     let mut total = None;
@@ -154,7 +155,7 @@ async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize)
     Ok(bytes)
 }
 
-/// How far an installation is, again and again until it is armed or in quarantine.
+/// Streams the progress of an installation until the plugin is armed or quarantined.
 pub(super) fn progress(
     handle: Handle,
     hash: ResolverHash,
@@ -163,7 +164,7 @@ pub(super) fn progress(
         let (handle, turn) = going_on?;
         let mut states = handle.epoch_log.watch();
         if turn > 0 {
-            // Whoever waits hears of each member at once, and now and then that there is nothing new.
+            // Send an update on each state change, and periodically if nothing changes.
             let _ = tokio::time::timeout(PROGRESS_PERIOD, states.changed()).await;
         }
         let state = states.borrow_and_update().clone();
@@ -178,7 +179,7 @@ pub(super) fn progress(
     stream::unfold(Some((handle, 0)), next).boxed()
 }
 
-/// A plugin by its name, or by the first digits of its hash.
+/// Finds a plugin by its name or by a prefix of its hash.
 pub(super) fn named(state: &State, name: &str) -> Result<(ResolverHash, Plugin), Fault> {
     if let Some((hash, plugin)) = state.plugin(name) {
         return Ok((hash, plugin.clone()));

@@ -1,4 +1,5 @@
-//! The rights that administrative calls need beyond that of their method, and the parts of answers that need one.
+//! Checks the rights that admin calls need beyond their method's right, and hides the parts of responses that the
+//! caller may not see.
 
 use crate::format::fault::Fault;
 use crate::format::warning::Code;
@@ -8,22 +9,22 @@ use mks_logic::cluster::access::Right;
 use mks_proto::v1::{KeyspaceDefinition, Plugin, StatusResponse};
 use tonic::Request;
 
-/// Metadata in which a client says who asks.
+/// The metadata key in which a client states its user. The name is not authenticated.
 const WHO: &str = "mks-who";
 
-/// Signs entries for a caller: see [`Caller::sign`].
+/// Signs epoch log entries on behalf of a caller, with [`Caller::sign`].
 pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// The message of a request, and what signs its entries.
+/// Splits a request into a function that signs entries for its caller, and its message.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
     (move |entry| caller.clone()?.sign(entry, &who), request.into_inner())
 }
 
-/// Demands the right `admin` on a keyspace.
+/// Requires the right `admin` on a keyspace.
 pub(super) fn administers<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
     let caller = Caller::of(request)?;
     caller.permit(&caller.state()).require(Action::CONFIGURE, keyspace)
@@ -40,12 +41,13 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     }
     let StatusResponse { node, cluster, epoch, version, ready, not_ready, .. } = status;
     let hidden =
-        Code::Hidden.warn("warnings and figures are hidden: your user lacks the right `observe`", "mks whoami");
+        Code::Hidden.warn("warnings and statistics are hidden: your user lacks the right `observe`", "mks whoami");
     let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
     StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
-/// The samples of a shadow have keys and values, so they need the right `read`.
+/// Removes the samples of shadow resolvers unless the caller has the right `read`, because they contain keys and
+/// values.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);

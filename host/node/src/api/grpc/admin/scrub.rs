@@ -1,4 +1,4 @@
-//! What a node tells of its looks at its own disk.
+//! Reports the status and the progress of this node's scrub.
 
 use super::PROGRESS_PERIOD;
 use crate::service::handle::Handle;
@@ -8,7 +8,7 @@ use mks_logic::node::{DiskFault, ScrubFigures};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
 use tonic::Status;
 
-/// What happened since, again and again until nothing is left.
+/// Streams the progress of a scrub, relative to the statistics `before`, until no partition is pending.
 pub(super) fn progress(handle: Handle, before: ScrubFigures) -> BoxStream<'static, Result<ScrubProgress, Status>> {
     let next = |going_on: Option<(Handle, ScrubFigures)>| async move {
         let (handle, before) = going_on?;

@@ -1,4 +1,4 @@
-//! Samples of conflicts: the latest ones of this node, and those that a shadow decides differently.
+//! Reports samples of conflicts: this node's most recent ones, and those that a shadow resolver decides differently.
 
 use crate::cluster::plugins::Shadows;
 use crate::security::Caller;
@@ -8,12 +8,12 @@ use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{Page, Sample, SampleValue, SampleVersion};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
-/// The keyspaces that a plugin shadows, and where it differs.
+/// The keyspaces that a plugin shadows, with the conflicts that it decides differently.
 pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
     let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
-        // This node may hear of it a moment later.
+        // This node may not have started the trial yet.
         let page = shadows.page(id).filter(|page| page.shadow.is_like(&shadow));
         let Page { figures, failure, samples, .. } = page.unwrap_or_else(|| Page::new(shadow));
         Some(PluginShadow {
@@ -31,7 +31,8 @@ pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> V
     settings.filter_map(of).collect()
 }
 
-/// Conflicts have keys and values, so they need the right `read`.
+/// This node's recent conflicts. They contain keys and values, so the caller gets only those of keyspaces that it may
+/// read.
 pub(super) fn conflicts(shadows: &Shadows, caller: &Caller) -> ListConflictsResponse {
     let state = caller.state();
     let permit = caller.permit(&state);

@@ -1,4 +1,4 @@
-//! The answer of `Admin.Status`.
+//! Builds the response to `Admin.Status`.
 
 use super::{AdminService, scrub, store};
 use crate::service::status;

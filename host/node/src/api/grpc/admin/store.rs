@@ -1,4 +1,4 @@
-//! What a node says of its store.
+//! Converts the store's statistics to protobuf.
 
 use mks_logic::port::{ShadowStats, StoreStats};
 use mks_proto::v1::{StoreShadow, StoreStatus};
