@@ -1,16 +1,16 @@
-//! The header `:authority`: the address as the client knows it. The node does not use it, but the HTTP/2 library
-//! checks it.
+//! Rewrites `:authority` headers that hold a list of addresses, which the HTTP/2 library would reject. The node itself
+//! does not use the header.
 //!
-//! Clients on gRPC core (Python, C++, Ruby, PHP) can be given several addresses, as
-//! `ipv4:10.0.0.1:7400,10.0.0.2:7400`. They send the whole list as `:authority`, with a comma or, in older releases,
-//! with `%2C`. That is no host and port, so h2 resets each call with PROTOCOL_ERROR before a service sees it, and has
-//! no setting for this. [`Authorities`] therefore rewrites the list in the bytes that the client sent, before h2 reads
-//! them: `10.0.0.1:7400,10.0.0.2:7400` becomes `10.0.0.1:7400-10-0-0-2-7400`.
+//! Clients built on gRPC core (Python, C++, Ruby, PHP) accept several addresses, as in
+//! `ipv4:10.0.0.1:7400,10.0.0.2:7400`. They send the whole list as `:authority`, separated by a comma or, in older
+//! releases, by `%2C`. That is not a valid host and port, so h2 resets each call with PROTOCOL_ERROR before a service
+//! sees it. h2 has no setting for this. [`Authorities`] therefore rewrites the list in the received bytes before h2
+//! reads them: `10.0.0.1:7400,10.0.0.2:7400` becomes `10.0.0.1:7400-10-0-0-2-7400`.
 //!
-//! No length changes. So the rest of the connection, and the table of recent headers that both sides keep, stay valid.
-//! Authorities in Huffman code pass as they are: gRPC core does not use it for this header.
+//! The rewrite preserves all lengths, so the framing and the HPACK dynamic tables of both sides stay valid.
+//! Huffman-coded authorities pass unchanged, because gRPC core does not Huffman-code this header.
 
-/// Length of the head of a frame, and where it has what (RFC 9113, section 4.1).
+/// The length of an HTTP/2 frame header. The constants below describe its layout (RFC 9113, section 4.1).
 const HEAD_BYTES: usize = 9;
 const KIND: usize = 3;
 const FLAGS: usize = 4;
@@ -20,31 +20,31 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// The header's name, and its number in the static table (RFC 7541, appendix A).
+/// The header's name, and below its index in the HPACK static table (RFC 7541, appendix A).
 const NAME: &[u8] = b":authority";
 const NAME_INDEX: usize = 1;
-/// Integers of more bits are refused by the library as well.
+/// Limits the length of an HPACK integer. The HTTP/2 library rejects longer integers too.
 const SHIFT_MAX: u32 = 21;
 
-/// Follows the frames that one client sends, and rewrites authorities that are lists of addresses.
+/// Parses the frames that one client sends, and rewrites authorities that are lists of addresses.
 #[derive(Debug)]
 pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
-    /// Bytes of `head` that have arrived; all others below are about the payload that follows it.
+    /// The number of bytes of `head` received so far. The fields below describe the frame's payload.
     seen: usize,
-    /// The next byte says how many bytes of padding end the payload.
+    /// Whether the next byte is the length of the padding at the end of the payload.
     padded: bool,
-    /// Bytes before the headers.
+    /// The remaining bytes before the header block.
     before: usize,
-    /// Bytes of headers.
+    /// The remaining bytes of the header block.
     headers: usize,
-    /// Bytes without headers.
+    /// The remaining bytes to skip: padding, the preface, or a payload without headers.
     rest: usize,
     block: Block,
 }
 
 impl Authorities {
-    /// For a connection whose first `preface` bytes are not frames.
+    /// Creates the parser for a connection whose first `preface` bytes are not frames.
     pub(super) fn new(preface: usize) -> Self {
         Self {
             head: [0; HEAD_BYTES],
@@ -57,7 +57,7 @@ impl Authorities {
         }
     }
 
-    /// Takes the next bytes of the connection, however they are cut.
+    /// Processes the next bytes of the connection in place. They may be split at any position.
     pub(super) fn pass(&mut self, mut data: &mut [u8]) {
         while !data.is_empty() {
             if self.padded {
@@ -100,7 +100,7 @@ impl Authorities {
     }
 }
 
-/// Cuts up to `bytes` off the front of `data`.
+/// Splits up to `bytes` bytes off the front of `data`.
 fn take<'a>(data: &mut &'a mut [u8], bytes: usize) -> &'a mut [u8] {
     let all = std::mem::take(data);
     let (part, rest) = all.split_at_mut(bytes.min(all.len()));
@@ -114,28 +114,28 @@ enum Part {
     /// The first byte of a field.
     #[default]
     Field,
-    /// The number of a field that both sides know, or a new size of their table.
+    /// The index of an indexed field, or a size update of the dynamic table.
     Known,
-    /// The number of a name that both sides know; zero: the name follows.
+    /// The index of a field's name. Zero means that a literal name follows.
     NameIndex,
     NameLength,
     Name,
     ValueLength,
     Value,
-    /// Not HPACK: the library refuses the rest.
+    /// Invalid HPACK. The HTTP/2 library rejects the rest.
     Unreadable,
 }
 
-/// The headers of one call.
+/// The state of the HPACK parser for the header block of one call.
 #[derive(Debug, Default)]
 struct Block {
     part: Part,
-    /// An integer, or bytes of a string that are still to come.
+    /// The integer being decoded, or the remaining length of the current string.
     number: usize,
-    /// Where the next seven bits of the integer belong.
+    /// One more than the bit position of the integer's next seven bits. Zero before the integer's first byte.
     shift: u32,
     huffman: bool,
-    /// Whether the field is the authority; while its name is read, whether it may be.
+    /// Whether the current field is `:authority`. While the name is being read, whether it matches so far.
     authority: bool,
     /// Between `[` and `]`, where `%` is legal.
     bracket: bool,
@@ -167,7 +167,7 @@ impl Block {
         }
     }
 
-    /// Takes a byte that is not part of a string.
+    /// Processes a byte that is not part of a string.
     fn byte(&mut self, byte: u8) {
         if self.shift == 0 {
             let bits = match self.part {
@@ -205,7 +205,7 @@ impl Block {
         }
     }
 
-    /// Goes on after an integer.
+    /// Moves to the next state after an integer is complete.
     fn integer(&mut self) {
         self.part = match self.part {
             Part::NameIndex if self.number == 0 => Part::NameLength,
@@ -246,7 +246,7 @@ mod tests {
     use rand::{Rng as _, SeedableRng as _};
     use rand_chacha::ChaCha8Rng;
 
-    /// A string as gRPC core writes it; long ones have an integer of two bytes.
+    /// Encodes a string as gRPC core does. The length of a long string takes two bytes.
     fn string(text: &str) -> Vec<u8> {
         let length = match text.len() {
             short @ ..127 => vec![short as u8],
@@ -255,8 +255,8 @@ mod tests {
         [&length, text.as_bytes()].concat()
     }
 
-    /// The headers of a call: method and scheme by number, a header that the client wants both sides to forget, and
-    /// the authority under its number or its name.
+    /// The header block of a call: an indexed method and scheme, a never-indexed header, and the authority with an
+    /// indexed or a literal name.
     fn block(authority: &str, by_name: bool) -> Vec<u8> {
         let name = if by_name { [&[0x40][..], &string(":authority")].concat() } else { vec![0x41] };
         let path = [&[0x44][..], &string("/mks.v1.Kv/Get")].concat();
@@ -269,7 +269,7 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// A connection with one call, in headers of every kind, and the same bytes in a body.
+    /// The bytes of a connection that sends one header block in every kind of header frame, and also as a body.
     fn connection(authority: &str, by_name: bool) -> Vec<u8> {
         let block = block(authority, by_name);
         let (first, second) = block.split_at(block.len() / 2);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_addresses_becomes_one_name() {
+    fn a_list_of_addresses_is_rewritten_to_one_valid_authority() {
         let long = ["10.0.0.1:7400"; 10].join(",");
         for (list, name) in [
             ("10.0.0.1:7400,10.0.0.2:7400", "10.0.0.1:7400-10-0-0-2-7400"),
@@ -303,7 +303,7 @@ mod tests {
             (&*long, &*format!("10.0.0.1:7400{}", "-10-0-0-1-7400".repeat(9))),
         ] {
             for by_name in [false, true] {
-                // In the body the list stays as it is.
+                // The list in the body must not be rewritten.
                 let mut expected = connection(name, by_name);
                 let body = block(list, by_name);
                 let at = "preface".len() + HEAD_BYTES + HEAD_BYTES + body.len() + HEAD_BYTES;
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn one_address_stays_as_it_is() {
+    fn a_single_address_is_not_rewritten() {
         for address in
             ["localhost:7400", "10.0.0.1:7400", "[::1]:7400", "[fe80::1%25eth0]:7400", "node-1_a.example", ""]
         {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_http2_passes_in_any_pieces() {
+    fn random_bytes_give_the_same_output_however_they_are_split() {
         for seed in 0..500 {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let mut bytes = [0; 300];

@@ -1,16 +1,18 @@
-//! How many files this process may have open. A connection is one, and so is each file of the store.
+//! Raises the limit on open files, and derives the connection limit from it. Connections and store files share that
+//! limit.
 
 use std::io;
 use std::sync::LazyLock;
 
-/// Connections that one surface holds open at once, however many files there may be.
+/// The most open connections on one port, however high the file limit is.
 const CONNECTIONS_MAX: u64 = 4_096;
-/// Three surfaces take a part of the files each, and the store and the streams to other nodes the last one.
+/// Each of the three ports gets a quarter of the file limit. The store and the outgoing peer streams get the last
+/// quarter.
 const PARTS: u64 = 4;
-/// Taken for true where the operating system does not say: the usual limit of a shell.
+/// The assumed file limit if the operating system reports none. It is the usual limit of a shell.
 const FILES_USUAL: u64 = 1_024;
 
-/// The limit, after it was raised as far as this process may raise it.
+/// The file limit, after raising it as far as this process may.
 static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
     let files = raise().unwrap_or_else(|error| {
         tracing::warn!(%error, "can't raise the limit of open files");
@@ -28,12 +30,13 @@ static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
     files
 });
 
-/// Files that this process may have open. The first call raises the limit: it belongs before whatever opens many.
+/// The most files that this process may have open. The first call raises the limit, so call this before opening many
+/// files.
 pub(crate) fn files_max() -> u64 {
     *FILES_MAX
 }
 
-/// Connections that one surface may hold open at once.
+/// The most open connections on one port.
 pub(super) fn connections_max() -> usize {
     connections_of(files_max())
 }
@@ -42,16 +45,16 @@ fn connections_of(files: u64) -> usize {
     (files / PARTS).clamp(1, CONNECTIONS_MAX) as usize
 }
 
-/// Raises the soft limit, which shells keep low for old programs, to the hard one. Returns what holds then.
+/// Raises the soft limit, which shells keep low for old programs, to the hard limit. Returns the resulting soft limit.
 #[expect(unsafe_code, reason = "the standard library does not have these two calls")]
 fn raise() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: it writes to `limit` alone, which is there until it returns.
+    // SAFETY: `getrlimit` writes only to `limit`, which outlives the call.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return Err(io::Error::last_os_error());
     }
     let wanted = libc::rlimit { rlim_cur: limit.rlim_max, rlim_max: limit.rlim_max };
-    // SAFETY: it reads `wanted` alone, which is there until it returns.
+    // SAFETY: `setrlimit` reads only `wanted`, which outlives the call.
     let raised = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const wanted) } == 0;
     Ok(if raised { wanted.rlim_cur } else { limit.rlim_cur })
 }
@@ -61,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_as_high_as_it_may_be() {
+    fn the_soft_limit_is_raised_to_the_hard_limit() {
         let files = files_max();
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
         let line = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();

@@ -1,5 +1,5 @@
-//! Bytes of requests that have not arrived whole. Each request has a bound of its own; this is the one for all that are
-//! on their way in from clients, or thousands of connections could fill the memory with what nobody has looked at yet.
+//! Limits the total memory of partly received requests. Each request also has its own size limit, but thousands of
+//! connections together could still exhaust the memory.
 
 use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
@@ -13,30 +13,30 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// For a request that has brought no more than this there is as much room again: the usual ones go on while large ones
-/// are refused.
+/// Requests and responses up to this size may use twice the budget, so typical ones succeed while large ones are
+/// rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// Somebody who waits for a timer is woken sooner than this.
+/// A task that is waiting for a timer is woken within this time of the deadline.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
-/// How much of unfinished requests a node holds, and may hold, bytes; and as much again of answers, and of
-/// the pages of streams.
+/// The memory budget for buffers that all client connections share. The limit applies separately to partly received
+/// requests, to unread responses, and to the pages of streams.
 #[derive(Debug)]
 pub struct Intake {
     pub(super) bytes_max: usize,
+    /// The bytes of partly received requests.
     bytes: AtomicUsize,
-    /// What clients have not read, for each [`super::Pool`].
+    /// The bytes that clients have not read, per [`super::Pool`].
     pub(super) unread: [AtomicUsize; 2],
-    /// Streams wait here for room, in the order in which they came.
+    /// Streams queue on this lock for memory, first come, first served.
     pub(super) turns: Mutex<()>,
-    /// Wakes the first of them.
+    /// Wakes the first waiting stream when memory is released.
     pub(super) freed: Notify,
-    /// Connections so far.
+    /// The number of connections accepted so far.
     pub(super) connections: AtomicU64,
 }
 
 impl Intake {
-    /// Room for so many bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -50,7 +50,7 @@ impl Intake {
     }
 }
 
-/// What one request holds of it; given back when dropped.
+/// The part of the budget that one request holds. Dropping the share releases it.
 #[derive(Debug)]
 pub(crate) struct Share {
     intake: Arc<Intake>,
@@ -62,10 +62,10 @@ impl Share {
         Self { intake, bytes: 0 }
     }
 
-    /// So many more bytes of the request have come.
+    /// Accounts for `bytes` more bytes of the request.
     ///
     /// # Errors
-    /// [`Reason::Busy`] when that is too much, with what the others hold.
+    /// [`Reason::Busy`] if all requests together exceed the budget.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
         self.bytes += bytes;
         let held = self.intake.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -81,7 +81,7 @@ impl Share {
         Err(Fault::new(Reason::Busy, message))
     }
 
-    /// No more than so many are still of interest.
+    /// Reduces the share to at most `bytes`.
     fn shrink(&mut self, bytes: usize) {
         let less = self.bytes.saturating_sub(bytes);
         if less > 0 {
@@ -97,9 +97,10 @@ impl Drop for Share {
     }
 }
 
-/// The body of a gRPC call: what it holds is the message that has not ended, and what was read with it.
+/// The body of a gRPC call, charged to the budget. The charge covers the incomplete message and the data that was read
+/// with it.
 ///
-/// When the next piece is asked for, somebody has taken in the messages before it, and they count no more.
+/// When the service polls for more data, it has consumed the earlier messages, so their bytes are released.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,
@@ -109,7 +110,7 @@ pub(crate) struct Metered<B> {
 }
 
 impl<B> Metered<B> {
-    /// The rest of a message that has begun may take as long as `patience`; `None`: as long as it likes.
+    /// `timeout` limits the wait for the rest of a partly received message. `None` means no limit.
     pub(crate) fn new(body: B, intake: Arc<Intake>, patience: Option<Duration>) -> Self {
         let rest = Rest { patience, timer: None };
         Self { body, share: Share::new(intake), framing: Framing::default(), rest }
@@ -150,16 +151,17 @@ impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> B
     }
 }
 
-/// The time for the rest of a message that has begun: what came of it would lie here for ever if nothing followed.
+/// The timeout for the rest of a partly received message. Without it, a silent client could hold the memory
+/// indefinitely.
 #[derive(Debug)]
 struct Rest {
     patience: Option<Duration>,
-    /// Runs from when somebody waits for the rest: messages that arrive whole need none.
+    /// Starts when the service first waits for the rest, so messages that arrive whole need no timer.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Rest {
-    /// Ready when the time is up, with what the client hears.
+    /// Resolves to the error for the client when the timeout expires.
     fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<tonic::Status> {
         let Some(patience) = self.patience else { return Poll::Pending };
         loop {
@@ -174,28 +176,28 @@ impl Rest {
                 );
                 return Poll::Ready(tonic::Status::deadline_exceeded(message));
             }
-            // Nobody here wanted the rest when the time was up: the client may have waited for us, and gets it again.
+            // The body was not being polled at the deadline, so the client may have been waiting for this node. Restart
+            // the timeout.
             self.timer = None;
         }
     }
 }
 
-/// Where a body is in gRPC's framing: one byte, four that say how long the message is, and the message; again and
-/// again.
+/// Tracks the position in gRPC's message framing: a flag byte, a four-byte length, and the message.
 #[derive(Debug, Default)]
 struct Framing {
-    /// Bytes of the first five that were seen.
+    /// The number of bytes of the five-byte prefix received so far.
     head: usize,
-    /// Bytes of the message that are still to come.
+    /// The remaining bytes of the message.
     left: usize,
-    /// Bytes of it that were seen, the first five among them.
+    /// The bytes of the message received so far, including the prefix.
     begun: usize,
 }
 
 impl Framing {
     const HEAD_BYTES: usize = 5;
 
-    /// Goes on by `data`. True when a message has ended in it.
+    /// Advances over `data`. Returns true if a message ended within it.
     fn pass(&mut self, mut data: &[u8]) -> bool {
         let mut ended = false;
         while let Some((first, rest)) = data.split_first() {
@@ -233,7 +235,7 @@ mod tests {
         Metered::new(Pieces::of(bytes, piece_bytes), Arc::clone(intake), None)
     }
 
-    /// Reads on, and says what the surface holds then; `None` at the end.
+    /// Reads the next piece, and returns the bytes charged to the budget. `None` at the end of the body.
     fn read(body: &mut Metered<Pieces>) -> Option<Result<usize, tonic::Status>> {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(&mut context) else {
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_have_ended_are_not_held_however_they_are_cut() {
+    fn complete_messages_are_released_however_they_are_split() {
         let (intake, messages) =
             (Intake::new(usize::MAX), [message(0), message(300), message(1), message(70)].concat());
         for piece_bytes in [1, 2, 3, 7, 64, 1_000] {
@@ -259,22 +261,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_together_is_refused_and_small_requests_go_on() {
+    fn over_budget_large_requests_are_rejected_and_small_ones_succeed() {
         let (intake, piece) = (Intake::new(3 * SMALL_BYTES), SMALL_BYTES / 2);
         let mut first = metered(&intake, &message(10 * SMALL_BYTES), piece);
         let mut second = metered(&intake, &message(10 * SMALL_BYTES), piece);
         for _ in 0..4 {
             read(&mut first).unwrap().unwrap();
         }
-        let refused = (0..4).find_map(|_| read(&mut second).unwrap().err()).expect("it is refused");
+        let refused = (0..4).find_map(|_| read(&mut second).unwrap().err()).expect("the request is rejected");
         assert_eq!(mks_proto::detail_of(&refused).unwrap().reason, "BUSY");
         let mut small = metered(&intake, &message(100), piece);
         read(&mut small).unwrap().unwrap();
         drop(first);
-        read(&mut second).unwrap().expect("there is room again");
+        read(&mut second).unwrap().expect("the first request has released its memory");
     }
 
-    /// A body that brings this and no end.
+    /// A body that yields one piece and then stays pending.
     struct Begun(Option<Bytes>);
 
     impl Body for Begun {
@@ -289,7 +291,7 @@ mod tests {
         }
     }
 
-    /// What the next wait for a piece ends with, if it ends soon.
+    /// The result of polling for the next piece. `None` if there is none within 500 ms.
     async fn next(body: &mut Metered<Begun>) -> Option<Result<(), tonic::Status>> {
         let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
         let frame = tokio::time::timeout(Duration::from_millis(500), frame).await.ok()?;
@@ -297,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_rest_of_a_message_comes_in_time_or_never() {
+    async fn a_partly_received_message_times_out() {
         let (intake, patience) = (Intake::new(usize::MAX), Some(Duration::from_millis(10)));
         let message = message(1_000);
         let begun =
@@ -306,7 +308,7 @@ mod tests {
             let mut body = begun(&message[..cut]);
             next(&mut body).await.unwrap().unwrap();
             assert_eq!(intake.bytes.load(Ordering::Relaxed), cut);
-            let late = next(&mut body).await.expect("it does not wait for ever").unwrap_err();
+            let late = next(&mut body).await.expect("the wait times out").unwrap_err();
             assert_eq!(late.code(), tonic::Code::DeadlineExceeded, "{cut} bytes");
             drop(body);
             assert_eq!(intake.bytes.load(Ordering::Relaxed), 0);
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn time_in_which_nobody_wants_the_rest_is_not_the_clients() {
+    async fn the_timeout_restarts_if_the_node_was_not_reading() {
         let piece = Bytes::from(message(1_000)).slice(..500);
         let mut body = Metered::new(Begun(Some(piece)), Intake::new(usize::MAX), Some(Duration::from_millis(50)));
         next(&mut body).await.unwrap().unwrap();
@@ -327,7 +329,7 @@ mod tests {
         };
         assert!(wait());
         tokio::time::sleep(WAKE_MAX + Duration::from_millis(100)).await;
-        assert!(wait(), "its time begins anew");
+        assert!(wait(), "the timeout restarts");
         assert_eq!(next(&mut body).await.unwrap().unwrap_err().code(), tonic::Code::DeadlineExceeded);
     }
 }

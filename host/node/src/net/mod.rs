@@ -1,4 +1,4 @@
-//! Accepting connections: the bounds that every TCP surface needs and no server library sets by itself.
+//! Accepts TCP connections, and enforces the resource limits that every port needs but server libraries do not set.
 
 #[cfg(test)]
 mod pieces;
@@ -37,53 +37,53 @@ use tokio::time::timeout;
 /// How long open connections may take to finish when the node stops.
 pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// Pause after the operating system refused to accept, for want of file descriptors as a rule.
+/// The pause after `accept` fails, which is usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Connections beyond the limit that the HTTP port takes, and how long each may last. A liveness probe must get its
-/// answer also when clients hold all other connections.
+/// The number of connections that the HTTP port accepts beyond its limit, each for at most [`SPARE_TIME`]. A liveness
+/// probe must get a response even if clients hold all regular connections.
 const SPARE_MAX: usize = 32;
 const SPARE_TIME: Duration = Duration::from_secs(1);
 
 /// Whether a connection is within the limit of its port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Seat {
-    /// It may do anything.
+    /// Within the limit: the connection may make any request.
     Regular,
-    /// It is for health checks only.
+    /// Beyond the limit: the connection may only make health checks.
     Spare,
 }
 
-/// A client that sends nothing for so long after the last answer has read it, or never will.
+/// A client that is silent for this long after the last response has read the response, or never will.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
-/// How long a client may go on sending what the node does not want.
+/// How long a closing connection keeps discarding the client's data.
 const LINGER_MAX: Duration = Duration::from_secs(30);
 
-/// Says when the node stops. Clones see the same moment.
+/// The node's shutdown signal. All clones fire together.
 #[derive(Clone, Debug)]
 pub struct Stopping(watch::Receiver<bool>);
 
 impl Stopping {
-    /// The sender says `true` when the node stops.
+    /// Wraps a channel whose value becomes `true` when the node stops.
     #[must_use]
     pub const fn new(receiver: watch::Receiver<bool>) -> Self {
         Self(receiver)
     }
 
-    /// Returns when the node stops, at once if it stops already.
+    /// Completes when the node stops, or immediately if it is already stopping.
     pub async fn wait(mut self) {
-        // An error means that whoever would have said so is gone: that is stopping, too.
+        // An error means that the sender was dropped, which also counts as a shutdown.
         drop(self.0.wait_for(|stopping| *stopping).await);
     }
 }
 
-/// Accepts connections until `stopping`, runs `serve` for each, and waits a bounded time for the last ones.
+/// Accepts connections and runs `serve` for each. After `stopping` fires, waits up to [`STOP_GRACE`] for the open ones.
 ///
-/// How many there may be at once follows from the files that the process may have open. Further ones are closed at
-/// once, except for a few [`Seat::Spare`].
+/// The connection limit is derived from the limit on open files. Further connections are closed immediately, except for
+/// a few [`Admission::Spare`] ones.
 ///
-/// Every accepted socket has `TCP_NODELAY`: a small answer that waits for the acknowledgement of the one before costs
-/// 44 ms, and no server library sets the option on a listener that it is given.
+/// Every accepted socket gets `TCP_NODELAY`. Without it, a small response waits 44 ms for the ACK of the previous one.
+/// Server libraries do not set the option on a listener that is passed to them.
 pub async fn accept<F, Fut>(
     listener: TcpListener,
     surface: Surface,
@@ -113,7 +113,7 @@ pub async fn accept<F, Fut>(
                 continue;
             }
         };
-        // It fails only where the connection is gone already.
+        // Setting the option fails only if the connection is already closed.
         if stream.set_nodelay(true).is_err() {
             continue;
         }
@@ -142,7 +142,7 @@ pub async fn accept<F, Fut>(
     }
 }
 
-/// Sets up TLS on an accepted socket, if its client wants that. `None`: the handshake failed, or the node stops.
+/// Sets up TLS on an accepted socket if the client starts a handshake. `None` if the handshake fails or the node stops.
 pub(crate) async fn secure(
     security: &Arc<Security>,
     port: Port,
@@ -165,17 +165,17 @@ pub(crate) async fn secure(
     }
 }
 
-/// Logs that a connection ends because of [`Unread::stalled`].
+/// Logs that a connection is closed because [`Unread::stalled`] fired.
 pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
     let (surface, client) = (surface.word(), connection.address);
     tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
 }
 
-/// Closes a connection whose client may still be sending. Many clients read the answer only when they have sent
-/// everything; if the node closed at once, the operating system would reset the connection and drop the answer.
+/// Does a lingering close, for a client that may still be sending. Many clients read the response only after they have
+/// sent everything. An immediate close would make the operating system reset the connection and drop the response.
 ///
-/// So this says that nothing more comes, and reads and drops what arrives until the client closes the connection too,
-/// sends nothing for [`LINGER_SILENCE`], or [`LINGER_MAX`] has passed.
+/// Shuts down the write side, then discards incoming data until the client closes, is silent for [`LINGER_SILENCE`], or
+/// [`LINGER_MAX`] has passed.
 pub(crate) async fn linger(mut stream: Stream) {
     if stream.shutdown().await.is_err() {
         return;
@@ -186,7 +186,8 @@ pub(crate) async fn linger(mut stream: Stream) {
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// A stream whose first bytes were read already, and whose bytes pass through `change` before anyone else reads them.
+/// A stream that replays the `head` that was already read from it. All bytes pass through `change` before the reader
+/// gets them.
 #[derive(Debug)]
 pub(crate) struct Rewound<S, F, const N: usize> {
     head: [u8; N],
@@ -196,7 +197,6 @@ pub(crate) struct Rewound<S, F, const N: usize> {
 }
 
 impl<S, F, const N: usize> Rewound<S, F, N> {
-    /// The stream as it was before `head` was read from it.
     pub(crate) const fn new(head: [u8; N], stream: S, change: F) -> Self {
         Self { head, given: 0, stream, change }
     }
@@ -250,7 +250,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     #[tokio::test]
-    async fn accepted_sockets_do_not_wait_to_send() {
+    async fn accepted_sockets_have_tcp_nodelay() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopping) = watch::channel(false);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rewound_stream_gives_its_head_again_and_passes_all_bytes_on() {
+    async fn a_rewound_stream_replays_its_head_and_transforms_all_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut stream, _) = listener.accept().await.unwrap();

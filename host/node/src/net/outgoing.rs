@@ -1,7 +1,8 @@
-//! The body of a response on its way to a client.
+//! Charges a response body to the memory budget until it has been written to the client.
 //!
-//! HTTP libraries take a frame whole, however little of it the client lets them send. So it counts until its last byte
-//! was written. They get it in chunks, so that a slow client can be told from one that has stalled.
+//! HTTP libraries take a whole frame, however little of it flow control lets them send. A frame therefore counts until
+//! its last byte is written. The libraries get it in chunks, so that a slow client can be distinguished from a stalled
+//! one.
 
 use super::unread::{Held, Pool, Unread, Unwritten};
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A call takes as much by itself, so an answer that is no longer is not counted.
+/// A response up to this size is not counted, because the call itself uses as much memory.
 const FREE_BYTES: usize = 8 << 10;
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -20,9 +21,10 @@ pub(crate) struct Outgoing<B> {
     body: B,
     unread: Arc<Unread>,
     pool: Pool,
-    /// What is left of the present frame.
+    /// The rest of the current frame.
     rest: Bytes,
-    /// A stream may hold much behind a small frame, so all frames but the first one count.
+    /// Whether a frame was sent. Later frames count even if they are small, because a stream may buffer much data
+    /// behind them.
     has_begun: bool,
 }
 
@@ -72,7 +74,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
     }
 }
 
-/// Bytes that keep a guard for as long as they exist.
+/// Bytes that keep a guard alive until they are dropped.
 struct Tracked<G> {
     data: Bytes,
     _until_dropped: G,

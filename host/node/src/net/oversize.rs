@@ -1,7 +1,8 @@
-//! Messages above the limit. Their call ends with a reason that clients can read, and a session goes on without them.
+//! Rejects gRPC messages above the size limit. An ordinary call fails with a clear reason, and a session continues
+//! without the message.
 //!
-//! A message says in its head how long it is. What belongs to one that is too long is dropped as it arrives. Of a
-//! session's, the ids of its operations are read on the way, so that the client hears which ones were refused.
+//! The prefix of a message states its length, so an oversized message is discarded as it arrives. For a session, the
+//! operation ids are parsed from the discarded bytes, so that the client gets an error for each operation.
 
 use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
@@ -14,10 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Status};
 
-/// Before each message: one byte, and four that say how long it is.
+/// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
-/// Operations that a session was sent in messages above the limit, and why nothing was done about them.
+/// The ids of the session operations that arrived in oversized messages, with the error for each message.
 #[derive(Debug, Default)]
 pub(crate) struct Refused(Mutex<Vec<(Vec<u64>, Fault)>>);
 
@@ -26,28 +27,29 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Takes out what was not answered yet. There is something after each empty message of the session's body.
+    /// Removes and returns the rejections that are not yet reported. Each oversized message leaves one here, and an
+    /// empty message in the body.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// The body of a call, without messages above the limit.
+/// The body of a call, with oversized messages removed.
 #[derive(Debug)]
 pub(super) struct Bounded<B> {
     body: B,
     bytes_max: usize,
-    /// Where a session hears what was refused; an empty message then stands in the body instead. `None`: the first
-    /// message above the limit ends the call.
+    /// For a session, collects the rejected operations, and an empty message replaces each oversized one. If `None`,
+    /// the first oversized message fails the call.
     refused: Option<Arc<Refused>>,
-    /// The head that is being read, of which `seen` bytes have come.
+    /// The message prefix that is being read. `seen` of its bytes have arrived.
     head: [u8; HEAD_BYTES],
     seen: usize,
-    /// Bytes of the message that are still to come.
+    /// The remaining bytes of the current message.
     left: usize,
-    /// The message is above the limit.
+    /// Set while an oversized message is being discarded.
     dropped: Option<Dropped>,
-    /// What may pass, and has not been asked for yet.
+    /// Accepted data that the service has not polled yet.
     passed: VecDeque<Bytes>,
 }
 
@@ -71,9 +73,9 @@ impl<B> Bounded<B> {
         }
     }
 
-    /// Takes the next bytes of the body. Heads that have not come whole are held back.
+    /// Processes the next bytes of the body. An incomplete prefix is held back.
     fn take(&mut self, data: &Bytes) -> Result<(), Status> {
-        // Everything before `passed` is dealt with; `at` is where the message or head goes on.
+        // The bytes before `passed` are already forwarded or discarded. `at` is the next byte to parse.
         let (mut passed, mut at) = (0, 0);
         while at < data.len() {
             if self.left > 0 {
@@ -123,7 +125,7 @@ impl<B> Bounded<B> {
         Ok(())
     }
 
-    /// Lets `data[from..to]` pass; `None`: what would end it began before `data`.
+    /// Forwards `data[from..to]`. A `to` of `None` means that the range ended before `data` began.
     fn pass(&mut self, data: &Bytes, from: usize, to: Option<usize>) {
         if let Some(to) = to.filter(|to| *to > from) {
             self.passed.push_back(data.slice(from..to));
@@ -131,7 +133,7 @@ impl<B> Bounded<B> {
     }
 }
 
-/// How a call ends for a message above the limit. The code is that of gRPC's own check, which programs may know.
+/// The status for an oversized message. It uses the code of gRPC's own size check, which clients may already handle.
 fn status(fault: Fault) -> Status {
     mks_proto::status_of(&ErrorDetail { code: Code::OutOfRange as u32, ..fault.into() })
 }
@@ -153,7 +155,8 @@ where
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 None if self.seen > 0 => {
-                    // The body ends within a head: the service reports that to the client.
+                    // The body ends within a prefix. Pass the bytes on, so that the service reports the error to the
+                    // client.
                     let seen = std::mem::take(&mut self.seen);
                     let head = Bytes::copy_from_slice(&self.head[..seen]);
                     return Poll::Ready(Some(Ok(Frame::data(head))));
@@ -172,25 +175,25 @@ where
     }
 }
 
-/// The bytes are no `SessionRequest`, or one of more than [`ITEMS_MAX`] operations.
+/// The bytes are not a valid `SessionRequest`, or it has more than [`ITEMS_MAX`] operations.
 #[derive(Debug, PartialEq, Eq)]
 struct Unreadable;
 
-/// Reads the ids of the operations in a `SessionRequest`, and keeps nothing else of it.
+/// A streaming parser that extracts only the operation ids from a `SessionRequest`.
 #[derive(Debug, Default)]
 struct Operations {
     ids: Vec<u64>,
     next: Next,
-    /// The number that is being read, and how many of its bits have come.
+    /// The varint that is being read. `bits` of its bits have arrived.
     number: u64,
     bits: u32,
-    /// Bytes to pass over.
+    /// The number of bytes to skip.
     skip: u64,
-    /// The operation that is being read: its id, and how many bytes of it are still to come.
+    /// The id and the remaining length of the operation that is being read.
     open: Option<(u64, u64)>,
 }
 
-/// What the next number in the encoding of protobuf is.
+/// The meaning of the next varint in the protobuf encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Next {
     /// The number of a field, and its wire type.
@@ -202,7 +205,7 @@ enum Next {
     Length,
     /// The id of an operation.
     Id,
-    /// Another number.
+    /// The value of another varint field.
     Number,
 }
 
@@ -242,7 +245,7 @@ impl Operations {
     }
 
     fn take(&mut self, number: u64) -> Result<(), Unreadable> {
-        /// `SessionRequest.operations` and `SessionOperation.id`.
+        /// The field number of both `SessionRequest.operations` and `SessionOperation.id`.
         const FIELD: u64 = 1;
         let next = std::mem::take(&mut self.next);
         match (next, &mut self.open) {
@@ -293,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_goes_on_without_messages_above_the_limit() {
+    fn a_session_continues_after_an_oversized_message() {
         let get = SessionOperation { id: u64::MAX, operation: Some(Operation::Get(GetRequest::default())) };
         let large = SessionRequest { operations: vec![put(7, 90), put(0, 0), get, put(300, 300)] }.encode_to_vec();
         let (before, after) = (framed(&[1; 100]), [framed(&[]), framed(&[2; 3])].concat());
@@ -311,19 +314,19 @@ mod tests {
     }
 
     #[test]
-    fn other_calls_end_with_a_reason() {
+    fn an_oversized_message_fails_an_ordinary_call_with_a_reason() {
         let bytes = framed(&[1; 101]);
         for piece_bytes in [1, 4, 1_000] {
             let status = read(&bytes, piece_bytes, None).unwrap_err();
             assert_eq!(status.code(), Code::OutOfRange);
             assert_eq!(mks_proto::detail_of(&status).unwrap().reason, "TOO_LARGE");
         }
-        assert_eq!(read(&bytes[..3], 2, None).unwrap(), bytes[..3], "half a head is there for others to refuse");
+        assert_eq!(read(&bytes[..3], 2, None).unwrap(), bytes[..3], "a partial prefix is passed on");
     }
 
     #[test]
-    fn a_session_ends_where_nobody_can_tell_what_was_refused() {
-        // A group, a number of eleven bytes, an operation that is shorter than its fields.
+    fn a_session_fails_if_an_oversized_message_has_no_readable_ids() {
+        // A protobuf group, an eleven-byte varint, and an operation that is shorter than its fields.
         for start in [&[0x0b][..], &[0xff; 11], &[0x0a, 1, 0x12, 9]] {
             let message = [start, &[0; 200]].concat();
             let refused = Arc::new(Refused::default());

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 pub(super) struct Pieces(VecDeque<Bytes>);
 
 impl Pieces {
-    /// These bytes, cut into pieces of the same size.
+    /// Splits `bytes` into pieces of `piece_bytes` each.
     pub(super) fn of(bytes: &[u8], piece_bytes: usize) -> Self {
         Self(bytes.chunks(piece_bytes).map(Bytes::copy_from_slice).collect())
     }

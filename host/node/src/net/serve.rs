@@ -1,4 +1,4 @@
-//! HTTP/2 for gRPC, with every bound that a stranger at the port makes necessary.
+//! The HTTP/2 server for gRPC, with the limits and timeouts that a port open to untrusted clients needs.
 
 use super::authority::Authorities;
 use super::intake::{Intake, Metered};
@@ -27,56 +27,59 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The call whose messages above the limit are answered one by one, because its stream goes on.
+/// The one method that reports an oversized message per operation, because its stream must continue.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// A client that has not sent the preface by then is not one.
+/// A connection is closed if the preface has not arrived within this time.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection of a client may be there before its first call: some connect ahead of it, and their libraries
-/// do so again when they are told that the connection ends.
+/// How long a client connection may stay open before its first call. Some clients connect early, and their libraries
+/// reconnect after a graceful close.
 const CLIENT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
-/// The same for other nodes, which have something to say when they connect.
+/// How long a peer connection may stay open before its first call. Nodes connect only when they have a call to make.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the rest of a client's message may take. What other nodes send may be larger, and their lines slow.
+/// The timeout for the rest of a client's partly received message. Peers have none: their messages may be larger and
+/// their links slow.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Calls under way on one connection.
+/// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// Calls of one connection that the client may cancel before the node has looked at them. After a pause the node finds
-/// all calls at once that timed out meanwhile. One more, and the HTTP/2 library ends the connection with all its
-/// sessions. The node holds the headers of each until it has looked at it, so a flood of them needs a bound.
+/// The most calls on one connection that the client may cancel before the node has accepted them. Beyond that, the
+/// HTTP/2 library closes the connection with all its sessions.
+///
+/// The limit is high because, after a pause, the node receives all calls that timed out meanwhile at once. A limit is
+/// still needed, because the node holds the headers of each call until it accepts the call.
 const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
-/// Frames of one connection, over its whole life, that the HTTP/2 library answers with a reset. One more ends the
-/// connection. Clients cause them without a fault of their own: when the node refuses a large message early, up to 64
-/// frames of it are still on their way ([`STREAM_WINDOW_BYTES`]).
+/// The most frames that the HTTP/2 library answers with a reset over a connection's lifetime, before it closes the
+/// connection. Correct clients cause such frames too: when the node rejects a large message early, up to 64 of its
+/// frames are still in flight ([`STREAM_WINDOW_BYTES`]).
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
-/// Bytes that a connection may send before the node has taken them in.
+/// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// A connection that is quiet for so long is asked whether it lives ...
+/// A connection that is idle for this long gets a ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// ... and cut when it does not answer within this.
+/// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// What operators ask for may take as long, however short the deadlines of clients are.
+/// The time that an operator's request may take, even if client deadlines are limited to less.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
-/// Beyond the longest deadline, for the answer to be made and for slow bodies to arrive.
+/// Time added to the longest deadline, for building the response and for slow request bodies.
 const CALL_GRACE: Duration = Duration::from_secs(5);
-/// What one item of a batch may cost on the wire beyond its key and value.
+/// The allowance for the encoding of one batch item, beyond its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 64;
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
 
-/// Bounds of one call.
+/// The limits of one gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallLimits {
-    /// Longest message, bytes. Longer ones are refused, and not kept while they arrive.
+    /// The size of the largest message. Larger messages are rejected without being buffered.
     pub message_bytes_max: usize,
-    /// From the headers of a call to the headers of its answer; a stream may go on for ever after that.
+    /// The timeout from the request headers to the response headers. A stream may continue indefinitely after that.
     pub answer_timeout: Duration,
 }
 
 impl CallLimits {
-    /// Wide enough for every request that `limits` allow.
+    /// Derives call limits that admit every request that `limits` allows.
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
         let one = limits.value_bytes_max + 2 * limits.key_bytes_max;
@@ -88,10 +91,10 @@ impl CallLimits {
     }
 }
 
-/// Serves gRPC `routes` to everybody who connects, until `stopping`; then open calls get a bounded time to finish.
+/// Serves the gRPC `routes` until `stopping` fires. Open calls then get a limited time to finish.
 ///
-/// Whatever is no gRPC is refused and counted under `surface`. Message sizes are the business of the services in
-/// `routes`: give each of them [`CallLimits::message_bytes_max`]. What has not arrived whole is counted in `intake`.
+/// Traffic that is not gRPC is rejected and counted under `surface`. The services in `routes` have their own message
+/// size limits: set each to [`CallLimits::message_bytes_max`]. Partly received requests are charged to `budget`.
 pub async fn serve_routes(
     listener: TcpListener,
     routes: Routes,
@@ -107,12 +110,12 @@ pub async fn serve_routes(
     net::accept(listener, surface, metrics, stopping, move |stream, _| door.clone().connection(stream)).await;
 }
 
-/// How long a port waits for those who are connected.
+/// How long a port waits for a connected client or peer.
 #[derive(Clone, Copy)]
 struct Patience {
-    /// For a first call, or strangers who never make one could take all places.
+    /// The timeout for the first call. Without it, idle connections could use up the connection limit.
     call: Duration,
-    /// For the rest of a message. `None`: as long as it takes.
+    /// The timeout for the rest of a partly received message. `None` means no limit.
     message: Option<Duration>,
 }
 
@@ -125,7 +128,7 @@ impl Patience {
     }
 }
 
-/// What every connection needs.
+/// The state that all connections of one port share.
 #[derive(Clone)]
 struct Door {
     routes: Routes,
@@ -148,7 +151,7 @@ impl Door {
         let mut head = [0; PREFACE.len()];
         match tokio::time::timeout(PREFACE_TIMEOUT, stream.read_exact(&mut head)).await {
             Ok(Ok(_)) if head == PREFACE => {}
-            // Nobody spoke: a port check, or a client that went away again.
+            // The client sent nothing: it was a port check, or the client disconnected.
             Ok(Err(_)) if head == [0; PREFACE.len()] => return,
             Ok(Ok(_) | Err(_)) | Err(_) => {
                 self.metrics.malformed(self.surface);
@@ -179,9 +182,9 @@ impl Door {
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
                 match left {
                     Ok(ended) => ended,
-                    // A call came at the last moment, and is answered.
+                    // A call arrived just before the shutdown, so finish serving it.
                     Err(_) if visit.is_used() => connection.await,
-                    // It was asked to go, and does not.
+                    // The client ignored the graceful shutdown.
                     Err(_) => return,
                 }
             }
@@ -222,12 +225,12 @@ impl Door {
     }
 }
 
-/// One connection.
+/// The state of one connection.
 struct Visit {
     door: Door,
     connection: Arc<Connection>,
     unread: Arc<Unread>,
-    /// A call was accepted.
+    /// Whether a call was accepted on this connection.
     used: AtomicBool,
 }
 
@@ -241,7 +244,8 @@ impl Visit {
         Outgoing::wrap(response, Arc::clone(&self.unread))
     }
 
-    /// Every call of a client passes here before its message is read. The peer service checks its callers itself.
+    /// Authenticates and authorizes a client's call before its message is read. The peer service checks its callers
+    /// itself.
     async fn authorized(&self, mut request: Request<Incoming>) -> Response<Body> {
         let mut record = None;
         if self.connection.port == Port::Peer {
@@ -261,13 +265,13 @@ impl Visit {
         response
     }
 
-    /// True once a call was accepted, and while one waits for its answer.
+    /// Whether a call was accepted, or is waiting for its response.
     fn is_used(self: &Arc<Self>) -> bool {
-        // One is with the connection's task and one with its service; each call that has no answer yet has another.
+        // The connection's task and its service hold one reference each. Every call without a response holds another.
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
     }
 
-    /// Returns when there was time enough for a first call, and there is none.
+    /// Completes when the timeout for the first call expires and the connection is unused.
     async fn idle(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(self.door.patience.call).await;
@@ -293,7 +297,7 @@ fn protocol() -> http2::Builder<TokioExecutor> {
     protocol
 }
 
-/// The status of an answer that is nothing else.
+/// The gRPC code of a trailers-only response.
 fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get(Status::GRPC_STATUS).map(|value| Code::from_bytes(value.as_bytes()))
 }
@@ -308,25 +312,25 @@ fn outcome_of(response: &Response<Body>) -> String {
     }
 }
 
-/// True when the library refused a message before a service of ours saw it: undecodable, too long, compressed, or to
-/// a method that does not exist.
+/// Whether the gRPC library rejected the message before a handler saw it. Such a message is undecodable, too long,
+/// compressed, or for an unknown method.
 fn refused_undecoded(response: &Response<Body>) -> bool {
     matches!(code_of(response), Some(Code::Internal | Code::OutOfRange | Code::Unimplemented))
 }
 
-/// True when the call was meant for this port, and where there is a key its sender had it.
+/// Whether the call was for a service of this port, and was not rejected as unauthenticated.
 fn is_accepted(response: &Response<Body>) -> bool {
     let turned_away = matches!(code_of(response), Some(Code::Unauthenticated | Code::Unimplemented));
     response.status() == StatusCode::OK && !turned_away
 }
 
-/// True for bytes that are no HTTP/2, false for connections that merely broke.
+/// Whether the error was caused by invalid HTTP/2, and not by a broken connection.
 fn is_nonsense(error: &hyper::Error) -> bool {
     let io = std::error::Error::source(error).and_then(|source| source.downcast_ref::<std::io::Error>());
     !error.is_timeout() && !error.is_canceled() && !error.is_closed() && io.is_none()
 }
 
-/// Tells those who came with HTTP/1 where they are; others would not understand anything.
+/// Responds to an HTTP/1 client that this port serves only gRPC. Other protocols get no response.
 async fn refuse(mut stream: Stream, head: &[u8]) {
     const METHODS: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "];
     const ANSWER: &[u8] = b"HTTP/1.1 505 HTTP Version Not Supported\r\nconnection: close\r\n\
@@ -346,7 +350,8 @@ mod tests {
     use tokio::time::timeout;
     use tonic::service::interceptor::InterceptedService;
 
-    /// Serves one connection, on which a client makes a call if it `calls`. Returns when the node has closed it.
+    /// Serves one connection, whose client makes one call if `calls` is set. Returns when the node has closed the
+    /// connection.
     async fn visit(routes: Routes, calls: bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -362,7 +367,7 @@ mod tests {
             if calls {
                 assert_eq!(sender.send_request(check).await.unwrap().status(), StatusCode::OK);
             }
-            // It answers pings as long as it is let.
+            // The client answers pings until the node closes the connection.
             drop(connection.await);
             drop(sender);
         };
@@ -387,7 +392,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_stays_once_a_call_was_accepted() {
+    async fn a_connection_stays_open_only_if_a_call_was_accepted() {
         let (_reporter, health) = tonic_health::server::health_reporter();
         let strangers = Routes::new(InterceptedService::new(health.clone(), without_key));
         let soon = Duration::from_secs(20);
@@ -397,10 +402,10 @@ mod tests {
             timeout(soon, visit(Routes::default(), true)),
             timeout(Duration::from_secs(2), visit(Routes::new(health), true)),
         );
-        assert!(silent.is_ok(), "nobody called");
+        assert!(silent.is_ok(), "the client made no call");
         assert!(refused.is_ok(), "the caller had no key");
         assert!(elsewhere.is_ok(), "the call was for another port");
-        assert!(served.is_err(), "it was used, and is closed all the same");
+        assert!(served.is_err(), "a used connection must stay open");
     }
 
     /// One frame of HTTP/2.
@@ -409,18 +414,18 @@ mod tests {
         [&length[1..], &[kind, flags], &stream, payload].concat()
     }
 
-    /// The headers of a call without a body, whose client calls the node so.
+    /// The HEADERS frame of a call that has no body and the given `:authority`.
     fn call(stream: usize, authority: &str) -> Vec<u8> {
         // POST, http, the path `/`, and the authority as a string.
         let headers = [&[0x83, 0x86, 0x84, 0x41, authority.len() as u8][..], authority.as_bytes()].concat();
         frame(1, 0x05, stream, &headers)
     }
 
-    /// Serves a client that has sent all these calls before the node reads any of them. Returns when all have reached
+    /// Serves a client that has sent all `frames` before the node reads any. Returns when `calls` calls have reached
     /// the service.
     ///
     /// # Errors
-    /// Why the connection ended before that.
+    /// The reason why the connection ended early.
     async fn serve_at_once(frames: &[Vec<u8>], calls: usize) -> Result<(), String> {
         let settings = frame(4, 0, 0, &[]);
         let bytes = [&settings[..], &frames.concat()].concat();
@@ -460,7 +465,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_may_call_the_node_by_a_list_of_addresses() {
+    async fn an_authority_may_be_a_list_of_addresses() {
         for authority in ["10.0.0.1:7400", "10.0.0.1:7400,10.0.0.2:7400", "10.0.0.1:7400%2C10.0.0.2:7400"] {
             assert_eq!(serve_at_once(&[call(1, authority)], 1).await, Ok(()), "{authority}");
         }
@@ -471,11 +476,11 @@ mod tests {
         let limits = Limits::default();
         let max = CallLimits::new(&limits).message_bytes_max;
         assert!(max > limits.batch_bytes_max + limits.batch_items_max * ITEM_OVERHEAD_BYTES);
-        assert!(max < limits.batch_bytes_max * 2, "{max} bytes per message invite trouble");
+        assert!(max < limits.batch_bytes_max * 2, "{max} bytes per message are too many");
     }
 
     #[test]
-    fn short_deadlines_of_clients_do_not_cut_operators_off() {
+    fn short_client_deadlines_do_not_limit_operator_requests() {
         let limits = Limits { deadline_max_ms: 1_000, ..Limits::default() };
         assert!(CallLimits::new(&limits).answer_timeout > OPERATOR_WAIT);
     }

@@ -1,8 +1,8 @@
-//! Answers and pages of streams that clients have not read. All connections share the memory for them.
+//! Limits the memory of responses and stream pages that clients have not read. All connections share this memory.
 //!
-//! A client that stops reading may only hurt itself:
-//! - Streams have a pool of their own, so they never take the room of answers. They wait for room before each page.
-//! - While a pool is more than half full, connections that have stalled are closed.
+//! A client that stops reading must not affect other clients:
+//! - Streams have their own pool, so they never take memory from responses. They wait for memory before each page.
+//! - While a pool is more than half full, stalled connections are closed.
 
 use super::intake::{Intake, SMALL_BYTES};
 use crate::format::fault::{Fault, Reason};
@@ -15,15 +15,17 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// Of the room for answers one connection takes one of so many parts at most: others are served while it reads slowly.
+/// One connection may use at most one part in this many of the response pool, so that a slow reader does not starve
+/// others.
 const PARTS: usize = 4;
-/// What a stream reserves before it knows the size of its page: the largest value of the default limits.
+/// The memory that a stream reserves before it knows the size of its page. It is the default limit on the size of a
+/// value.
 const PAGE_BYTES: usize = 4 << 20;
-/// A connection has stalled when one chunk of an answer has waited for this time.
+/// A connection has stalled if one chunk of a response has been unwritten for this long.
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// What unread bytes count as. A response with this extension counts there.
+/// The memory pool that unread bytes are charged to. A response selects its pool with an extension of this type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Pool {
     #[default]
@@ -32,49 +34,50 @@ pub(crate) enum Pool {
     Streams,
 }
 
-/// What one connection has not read of its answers.
+/// Tracks the response bytes that the client of one connection has not read.
 #[derive(Debug)]
 pub struct Unread {
     intake: Arc<Intake>,
-    /// For each [`Pool`].
+    /// The unread bytes per [`Pool`].
     bytes: [AtomicUsize; 2],
-    /// The chunks that the HTTP library has taken and not written, in their order, with the time when it took them.
+    /// The chunks that the HTTP library has taken but not written, in order, each with the time when it was taken.
     unwritten: Mutex<BTreeMap<u64, Instant>>,
     sending: Notify,
-    /// Counts the connections of this process, from 1.
+    /// The sequence number of the connection within this process, starting at 1.
     connection: u64,
 }
 
 impl Unread {
-    /// Of a connection that is new.
+    /// Creates the tracker for a new connection.
     pub(crate) fn new(intake: Arc<Intake>) -> Arc<Self> {
         let connection = 1 + intake.connections.fetch_add(1, Ordering::Relaxed);
         let (bytes, unwritten, sending) = Default::default();
         Arc::new(Self { intake, bytes, unwritten, sending, connection })
     }
 
-    /// Bytes of this connection, and of all connections.
+    /// The unread bytes in `pool`: of this connection, and of all connections.
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
         (load(&self.bytes), load(&self.intake.unread))
     }
 
-    /// A number that no other connection has, on `node` or on another one.
+    /// An id for this connection that is unique in the cluster. `node` is this node.
     pub(crate) const fn connection(&self, node: NodeId) -> u64 {
         node.0.rotate_left(32) ^ self.connection
     }
 
-    /// Bytes of further answers that this connection may ask for: the fewer, the more lies here already.
+    /// The bytes of further responses that this connection may request. The amount shrinks as unread responses
+    /// accumulate.
     pub(crate) fn room(&self) -> usize {
         let (bytes_max, (own, all)) = (self.intake.bytes_max, self.used(Pool::Answers));
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
     }
 
-    /// Takes room for the values of a reply, until the outcome is dropped.
+    /// Reserves memory for the values of a reply, until the reservation is dropped.
     ///
     /// # Errors
-    /// [`Reason::Busy`] when there is too little: then the reply must go, too. What a write says is never refused, for
-    /// the write was done.
+    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. The reply to a write is
+    /// never rejected, because the write has taken effect.
     pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Held, Fault> {
         let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let held = Held::new(self, Pool::Answers, bytes);
@@ -86,7 +89,8 @@ impl Unread {
         (self.used(Pool::Streams).1 + bytes <= limit).then(|| Held::new(Arc::clone(self), Pool::Streams, bytes))
     }
 
-    /// Waits for room for the next page of a stream. The future must be polled or dropped: others wait behind it.
+    /// Waits for memory for the next page of a stream. The future must be polled or dropped, because other streams
+    /// queue behind it.
     pub(crate) async fn reserve_page(self: &Arc<Self>) -> Held {
         let _turn = self.intake.turns.lock().await;
         loop {
@@ -97,7 +101,7 @@ impl Unread {
         }
     }
 
-    /// Room for a page that a stream reads ahead, if the node has plenty.
+    /// Reserves memory for a page that a stream reads ahead, if the pool stays at most half full.
     pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Held> {
         self.try_reserve(self.intake.bytes_max / 2)
     }
@@ -106,7 +110,8 @@ impl Unread {
         self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The HTTP library takes a chunk. It counts as unwritten until the outcome is dropped.
+    /// Records that the HTTP library has taken a chunk. The chunk counts as unwritten until the returned guard is
+    /// dropped.
     pub(super) fn send(self: &Arc<Self>) -> Unwritten {
         let mut unwritten = self.unwritten();
         let number = unwritten.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -115,7 +120,7 @@ impl Unread {
         Unwritten { unread: Arc::clone(self), number }
     }
 
-    /// Returns when the connection must be closed: it has stalled, and holds memory that other clients need.
+    /// Completes when the connection must be closed, because it has stalled and holds memory that other clients need.
     pub(crate) async fn stalled(&self) {
         let oldest = || self.unwritten().first_key_value().map(|(_, since)| *since);
         let is_needed = |pool| matches!(self.used(pool), (1.., all) if all > self.intake.bytes_max / 2);
@@ -132,7 +137,7 @@ impl Unread {
     }
 }
 
-/// See [`Unread::send`].
+/// A guard that marks one chunk as unwritten until it is dropped.
 #[derive(Debug)]
 pub(super) struct Unwritten {
     unread: Arc<Unread>,
@@ -145,7 +150,7 @@ impl Drop for Unwritten {
     }
 }
 
-/// Room that an answer or a page takes; given back when dropped.
+/// Memory reserved for a response or a page. Dropping the reservation releases it.
 #[derive(Debug)]
 pub struct Held {
     unread: Arc<Unread>,
@@ -160,9 +165,9 @@ impl Held {
         held
     }
 
-    /// Takes more room or less, whether there is any or not.
+    /// Changes the size of the reservation, even if that exceeds the budget.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        // Most answers have no values, and must cost nothing.
+        // Fast path: most responses have no values, and must not touch the shared counters.
         if bytes == self.bytes {
             return;
         }
@@ -176,7 +181,7 @@ impl Held {
         self.bytes = bytes;
     }
 
-    /// Says so when there is too much with it.
+    /// Fails if, with this reservation, the connection or the whole pool exceeds its limit.
     fn check(&self) -> Result<(), Fault> {
         let (intake, (own, all)) = (&self.unread.intake, self.unread.used(self.pool));
         let small = self.bytes <= SMALL_BYTES;
@@ -185,7 +190,7 @@ impl Held {
         let (who, held, limit) = if all > room {
             ("clients have", all, room)
         } else if own > part.max(self.bytes) && !small {
-            // Whoever has read all before it gets any answer.
+            // A client that has read all earlier responses is exempt from the connection's limit.
             ("this client has", own, part)
         } else {
             return Ok(());
@@ -215,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_read_leaves_room_for_others() {
+    fn a_client_that_does_not_read_leaves_memory_for_others() {
         let (intake, large) = (Intake::new(8 * SMALL_BYTES), answer(SMALL_BYTES + 1));
         let client = || Unread::new(Arc::clone(&intake));
         let slow = client();
@@ -225,22 +230,22 @@ mod tests {
         assert!(refused.message.contains("this client has"), "{refused}");
         assert!(slow.room() < client().room());
 
-        let mut others: Vec<_> = (0..6).map(|_| client().hold(&large).expect("there is room for others")).collect();
+        let mut others: Vec<_> = (0..6).map(|_| client().hold(&large).expect("other clients get memory")).collect();
         let refused = client().hold(&large).unwrap_err();
         assert!(refused.message.contains("clients have"), "{refused}");
-        others.push(slow.hold(&answer(SMALL_BYTES)).expect("small answers go on"));
-        client().hold(&answer(0)).expect("nothing takes no room");
+        others.push(slow.hold(&answer(SMALL_BYTES)).expect("small responses are accepted"));
+        client().hold(&answer(0)).expect("an empty response needs no memory");
         drop((first, others));
         assert_eq!(client().used(Pool::Answers), (0, 0));
     }
 
     #[tokio::test]
-    async fn streams_wait_for_room_and_take_none_from_answers() {
+    async fn streams_wait_for_memory_and_take_none_from_responses() {
         let intake = Intake::new(4 * PAGE_BYTES);
         let (stalled, other) = (Unread::new(Arc::clone(&intake)), Unread::new(intake));
         let mut page = stalled.reserve_page().await;
         page.resize(100 * PAGE_BYTES);
-        Arc::clone(&stalled).hold(&answer(SMALL_BYTES + 1)).expect("its own gets go on too");
+        Arc::clone(&stalled).hold(&answer(SMALL_BYTES + 1)).expect("gets on the same connection succeed");
         assert!(other.reserve_spare_page().is_none());
         let mut waiting = std::pin::pin!(other.reserve_page());
         assert!((&mut waiting).now_or_never().is_none());
@@ -249,12 +254,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_counts_until_its_last_chunk_was_written() {
+    fn a_response_counts_until_its_last_chunk_is_written() {
         let unread = Unread::new(Intake::new(usize::MAX));
         let chunks = |bytes: usize| {
             let response = hyper::Response::new(axum::body::Body::from(vec![7_u8; bytes]));
             let body = crate::net::Outgoing::wrap(response, Arc::clone(&unread)).into_body();
-            assert_eq!(body.size_hint().exact(), Some(bytes as u64), "HTTP says how long it is");
+            assert_eq!(body.size_hint().exact(), Some(bytes as u64), "the content length is preserved");
             let chunks = axum::body::Body::new(body).into_data_stream().map(Result::unwrap).collect::<Vec<_>>();
             chunks.now_or_never().unwrap()
         };
