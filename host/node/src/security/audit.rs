@@ -1,6 +1,6 @@
 //! The audit log: JSON lines of logins, refusals, changes and data access. It has no values and no secrets.
 //!
-//! A request only adds its line to a queue. Lines that don't fit, or can't be written, are dropped and counted.
+//! A request only adds its line to a queue. If the queue is full or the write fails, the line is dropped and counted.
 
 mod file;
 
@@ -20,7 +20,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 const QUEUE_LINES: usize = 8_192;
-/// Logins and refusals of one user, address, method and outcome in a minute. More would rotate other lines away.
+/// The most logins or refusals that are logged per minute for one user, address, method and outcome. A flood would
+/// otherwise rotate other lines out of the log.
 const REPEATS_MAX: u32 = 60;
 const MINUTE_MS: u64 = 60_000;
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ pub(super) enum Event {
     Data,
 }
 
-/// Who asked for what.
+/// The caller and the operation that a line is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Source {
     pub(super) user: Option<String>,
@@ -74,10 +75,10 @@ struct Stamped {
     node: u64,
     #[serde(flatten)]
     line: Line,
-    /// Repetitions of this line that were left out before it.
+    /// The number of repetitions that were suppressed before this line.
     #[serde(skip_serializing_if = "Option::is_none")]
     suppressed: Option<u32>,
-    /// Lines of any kind that were lost before it.
+    /// The number of lines of any kind that were lost before this line.
     #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<u64>,
 }
@@ -88,7 +89,7 @@ fn rfc3339<S: serde::Serializer>(ms: &u64, serializer: S) -> Result<S::Ok, S::Er
 
 enum Job {
     Write(Box<Stamped>),
-    /// The thread drops it when all earlier lines are written.
+    /// The audit thread drops this job, and with it the sender, after it has written all earlier lines.
     Flush {
         _done: oneshot::Sender<()>,
     },
@@ -100,7 +101,7 @@ enum Target {
     File(file::Settings),
 }
 
-/// Lines of one kind in one minute.
+/// Counts the repetitions of a line within one minute.
 #[derive(Debug, Default)]
 struct Repeats {
     minute: u64,
@@ -110,7 +111,7 @@ struct Repeats {
 pub(super) struct Audit {
     node: NodeId,
     target: Option<Target>,
-    /// The first line starts the thread.
+    /// The queue of the audit thread, which starts with the first line.
     queue: OnceLock<SyncSender<Job>>,
     repeats: Mutex<Recent<(Source, String), Repeats>>,
     pub(super) dropped: Arc<AtomicU64>,
@@ -147,7 +148,8 @@ impl Audit {
         }
     }
 
-    /// The number of repetitions that were left out before this line. `None`: leave this one out.
+    /// Rate-limits repeated lines. Returns how many repetitions were suppressed before this line, or `None` to suppress
+    /// it too.
     fn admit(&self, line: &Line, now_ms: u64) -> Option<u32> {
         if matches!(line.event, Event::Change | Event::Data) {
             return Some(0);
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn repetitions_are_counted_and_a_stalled_log_drops_lines_and_says_so() {
+    fn suppressed_repetitions_and_dropped_lines_are_counted_in_the_log() {
         let (audit, (queue, jobs)) = (Audit::new(NodeId(1), &Settings::default()), sync_channel(62));
         audit.queue.get_or_init(|| queue);
         (0..100).for_each(|_| audit.add(line(Event::Refused), 1));

@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Caller {
-    /// Authenticates a call, and checks what its method needs. A header `Authorization` wins over a certificate.
+    /// Authenticates a call, and checks the right that its method needs. An `Authorization` header takes precedence
+    /// over a certificate.
     pub(crate) async fn admit(
         connection: &Arc<Connection>,
         path: &str,
@@ -38,7 +39,7 @@ impl Caller {
             Some(Some(Authorization::Bearer(token))) => {
                 connection.security.signer.verify(&state, token).ok_or(Denial::Token)
             }
-            // A public route refuses nothing, so guesses there would be missing from the audit log.
+            // A public route rejects nothing, so password guesses there would be missing from the audit log.
             Some(Some(Authorization::Basic { .. })) if rule == Rule::Public => Err(Denial::Missing),
             Some(Some(Authorization::Basic { user, password })) => {
                 Box::pin(caller.by_password(&state, user, &password)).await
@@ -61,12 +62,12 @@ impl Caller {
     }
 
     async fn by_password(&mut self, state: &State, user: String, password: &str) -> Result<Proof, Denial> {
-        // A proxy in front of a cluster without users may pass on its own header.
+        // A proxy in front of a cluster without users may forward its own `Authorization` header.
         if state.access.users.is_empty() {
             return Err(Denial::Password);
         }
         let known = state.access.users.get(&user);
-        // An unknown name may be a password in the wrong field, so the audit log does not get it.
+        // An unknown user name is not audited, because it may be a password typed into the wrong field.
         self.claimed = known.map(|_| user.clone());
         let attempt = Attempt { user: &user, password, from: self.connection.address, now_ms: wall_ms() };
         self.security().passwords.verify(attempt, known.and_then(|known| known.password.as_deref())).await?;

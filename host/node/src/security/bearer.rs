@@ -1,4 +1,4 @@
-//! The header `Authorization`, and the two kinds of bearer tokens.
+//! Parses the `Authorization` header, and signs and verifies the two kinds of bearer tokens.
 //!
 //! ```text
 //! mks1.USER.VERSION.EXPIRES_MS.TAG    login token: signed with the cluster key, and stored nowhere
@@ -21,11 +21,10 @@ pub const LOGIN_MS: u64 = 3_600_000;
 /// A verified credential. It may be revoked or expired: that is checked for each operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// The name of its user.
     pub user: String,
-    /// What the rights follow from.
+    /// Determines the caller's rights.
     pub credential: Credential,
-    /// Unix milliseconds.
+    /// The expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
 }
 
@@ -41,16 +40,13 @@ impl Proof {
     }
 }
 
-/// The content of a header `Authorization`.
+/// The content of an `Authorization` header.
 #[expect(missing_debug_implementations, reason = "it holds secrets")]
 pub enum Authorization<'a> {
-    /// A token.
     Bearer(&'a str),
     /// HTTP Basic authentication.
     Basic {
-        /// The name of the user.
         user: String,
-        /// Its password.
         password: String,
     },
 }
@@ -90,12 +86,12 @@ pub fn token_id(text: &str) -> Option<u64> {
     u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16)
 }
 
-/// Signs login tokens, and verifies both kinds.
+/// Signs login tokens, and verifies login tokens and API tokens.
 #[derive(Debug)]
 pub struct Signer(ClusterKeys);
 
 impl Signer {
-    /// A token of one node is valid at all nodes with the same cluster key.
+    /// Creates a signer. Its tokens are valid on all nodes with the same cluster key.
     #[must_use]
     pub fn new(keys: &ClusterKeys) -> Self {
         Self(keys.derive("my-key-store 2026-12 login tokens, format 1"))
@@ -114,7 +110,7 @@ impl Signer {
         format!("mks1.{claims}.{}", URL_SAFE_NO_PAD.encode(tag(&self.0.own, cluster, &claims).as_bytes()))
     }
 
-    /// `None`: this cluster has not made the token, or has revoked it.
+    /// Verifies a token. `None` if this cluster did not issue the token, or has revoked it.
     #[must_use]
     pub fn verify(&self, state: &State, token: &str) -> Option<Proof> {
         if let Some(rest) = token.strip_prefix("mks1.") {
@@ -154,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_token_fits_only_its_key_its_cluster_and_its_claims() {
+    fn a_login_token_is_bound_to_its_key_cluster_and_claims() {
         let (signer, state) = (Signer::new(&[1; 32].into()), State { cluster: 7, ..State::default() });
         let token = signer.login(7, "ada.l", 3, 99);
         let proof = signer.verify(&state, &token).unwrap();

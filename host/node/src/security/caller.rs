@@ -17,11 +17,12 @@ pub struct Caller {
     pub(super) connection: Arc<Connection>,
     pub(super) method: &'static Method,
     pub(super) proof: Result<Proof, Denial>,
-    /// The existing user whose password it did not know.
+    /// The existing user for whom the caller sent a password. The audit log names this user even if the password was
+    /// wrong.
     pub(super) claimed: Option<String>,
-    /// Its user had a rate limit at its last request.
+    /// Whether the user had a rate limit at the latest request.
     pub(super) is_limited: AtomicBool,
-    /// What it has proposed, for the audit log.
+    /// Descriptions of the entries that the caller has proposed, for the audit log.
     pub(super) proposed: Mutex<Vec<String>>,
 }
 
@@ -46,7 +47,7 @@ impl Caller {
         self.method.path
     }
 
-    /// The latest state, for [`Self::permit`].
+    /// The latest cluster state, for [`Self::permit`].
     pub(crate) fn state(&self) -> Arc<State> {
         self.security().state()
     }

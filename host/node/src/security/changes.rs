@@ -8,11 +8,12 @@ use crate::os::clock::wall_ms;
 use mks_logic::cluster::Entry;
 use std::sync::Arc;
 
-/// Of one entry in a line of the audit log. A refused entry may have names of any length.
+/// The longest description of one entry in the audit log. A rejected entry may contain names of any length.
 const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
 
 impl Caller {
-    /// Checks the method's right again, and signs an entry with the user's name. `unproven` is what the client says.
+    /// Checks the method's right again, and signs an entry with the user's name. `unproven` is the unauthenticated name
+    /// that the client sent.
     pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
         let state = self.state();
         let author = self.permit(&state).author(unproven)?;
@@ -22,14 +23,14 @@ impl Caller {
         Ok(entry.signed(author, wall_ms()))
     }
 
-    /// The line of the audit log for a call that changes the cluster.
+    /// Starts the audit record of this call, if its method changes the cluster.
     pub(crate) fn change_record(self: &Arc<Self>) -> Option<ChangeRecord> {
         let unconfirmed = || ChangeRecord { caller: Arc::clone(self), outcome: Reason::Unconfirmed.word().to_owned() };
         self.method.changes.then(unconfirmed)
     }
 }
 
-/// Writes its line when it is dropped, so a client can't avoid the audit log by cancelling its call.
+/// Writes its audit line when it is dropped, so a client can't avoid the audit log by cancelling its call.
 #[derive(Debug)]
 pub(crate) struct ChangeRecord {
     caller: Arc<Caller>,

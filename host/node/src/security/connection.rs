@@ -1,4 +1,4 @@
-//! Connections: TLS or plain text on the same port, and their end when a certificate is revoked.
+//! Accepts TLS and plain text on the same port, and closes a connection when its certificate is revoked.
 
 use super::audit::{Event, Line, Source};
 use super::recent::Recent;
@@ -22,7 +22,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an open connection checks whether its certificate is revoked. Each request checks that too.
 const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 
-/// Clients and nodes without TLS. Each open connection holds a clone of its value.
+/// The clients and nodes that connect without TLS. Each open connection holds a clone of its entry's `Arc`.
 pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.
@@ -33,7 +33,7 @@ pub struct Connection {
     pub(crate) port: Port,
     pub(crate) is_tls: bool,
     pub(crate) certificate: Option<Certificate>,
-    /// The audit log has its login.
+    /// Whether the audit log already has a login for this connection.
     pub(super) has_logged_in: AtomicBool,
     challenge: OnceLock<String>,
     plain: OnceLock<Arc<()>>,
@@ -53,12 +53,12 @@ impl Connection {
         }
     }
 
-    /// A random text that no other connection has.
+    /// The random challenge that is unique to this connection.
     pub(crate) fn challenge(&self) -> &str {
         self.challenge.get_or_init(|| format!("{:032x}", u128::from_be_bytes(random())))
     }
 
-    /// Refuses plain text where TLS is required, and counts it where TLS is only accepted.
+    /// Rejects a plain text connection if the port requires TLS. If TLS is optional, counts the connection.
     pub(crate) fn check_transport(&self) -> Result<(), Fault> {
         let security = &self.security;
         if self.is_tls || security.settings.tls.cert.is_none() {
@@ -95,7 +95,8 @@ impl Connection {
 }
 
 impl Security {
-    /// Answers the TLS handshake, if the other side begins one. After a refusal, the error has the socket.
+    /// Completes the TLS handshake if the remote side starts one. If the handshake is rejected, the error holds the
+    /// socket.
     pub(crate) async fn accept(
         self: &Arc<Self>,
         port: Port,
@@ -138,12 +139,12 @@ impl Security {
         Ok(stream)
     }
 
-    /// Ties a connection to the certificate of its other side, and returns that.
+    /// Arranges for the stream to close when the remote side's certificate is revoked. Returns that certificate.
     fn end_at_revocation(self: &Arc<Self>, stream: &mut Stream) -> Option<Certificate> {
         let certificate = stream.certificate()?;
         let (security, key) = (Arc::clone(self), certificate.key);
         stream.end_when(async move {
-            // The first period lets a client with a revoked certificate receive the reason.
+            // The initial delay lets a client with a revoked certificate receive the reason.
             sleep(REVOCATION_PERIOD).await;
             while !security.is_revoked(key) {
                 sleep(REVOCATION_PERIOD).await;

@@ -4,7 +4,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use mks_proto::moment;
 
-/// It becomes a [`Fault`] only where rights are enforced.
+/// Why authentication failed. A denial becomes a [`Fault`] only if rights are enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denial {
     #[error("authentication required: run `mks login`, send a token (MKS_TOKEN), or use a user's certificate")]

@@ -1,4 +1,4 @@
-//! Files that a running node reads again: its certificates, and the block file.
+//! Reloads the TLS certificates and the block file while the node runs.
 
 use super::bearer::{Proof, token_id};
 use super::{Security, lock};
@@ -56,12 +56,12 @@ impl Blocked {
 type Loaded = [Option<Vec<u8>>; 3];
 
 impl Security {
-    /// Reads the files now, and not only after the next period.
+    /// Triggers a reload without waiting for the next period.
     pub(crate) fn reload_now(&self) {
         self.reload.notify_one();
     }
 
-    /// Follows changes of the files, and logs each warning when it first appears.
+    /// Reloads the files when they change, and logs each warning when it first appears.
     pub async fn watch_files(self: Arc<Self>) {
         let (mut loaded, mut logged) = (Loaded::default(), Vec::new());
         loop {
@@ -98,7 +98,7 @@ impl Security {
             Err(error) => problems.push(format!("the previous TLS certificate stays in use: {error}")),
         }
         let mut known = lock(&self.file_problems);
-        // The text of a problem may have the time of day, so only a change of their number is logged.
+        // A problem's text may contain the current time, so problems are logged only when their number changes.
         if known.len() != problems.len() {
             problems.iter().for_each(|problem| tracing::warn!("{problem}"));
         }
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_block_file_is_read_as_people_write_it() {
+    fn a_block_file_may_have_comments_quotes_and_any_line_endings() {
         let text = format!("\u{feff}Ada, \"bob\" # not eve\r\n\r\n mks2.00000000000000aB.secret\r{:032x}", 7);
         let blocked = Blocked::parse(&text);
         assert!(blocked.users.contains("ada") && blocked.users.contains("bob") && !blocked.users.contains("eve"));

@@ -1,22 +1,23 @@
-//! The right that each gRPC method needs, and the methods that each HTTP route stands for. Where rights are enforced,
-//! a call that is not listed here is refused.
+//! The access rule of each gRPC method and HTTP route. If rights are enforced, a call that is not listed here is
+//! rejected.
 
 use Rule::{Cluster, Keyspace, Login, Public, Unlisted, User};
 use mks_logic::cluster::access::Right::{self, Observe, Operate, Plugins, Users};
 
+/// Which callers may use a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// Every client, also without TLS: probes of load balancers often have none.
+    /// Every client, even without TLS, which the probes of load balancers often lack.
     Public,
     /// Every client that the port accepts.
     Login,
     /// Every user.
     User,
-    /// A user with a right on the keyspace. The handler checks that, when it has read the name.
+    /// A user with a right on the keyspace. The handler checks the right after it has read the keyspace name.
     Keyspace,
     /// A user with this right.
     Cluster(Right),
-    /// No user.
+    /// No caller: the method is not listed.
     Unlisted,
 }
 
@@ -37,7 +38,7 @@ pub struct Method {
     /// The path of the method, or the pattern of the route.
     pub path: &'static str,
     pub(super) rule: Rule,
-    /// The audit log has each call.
+    /// Whether the method changes the cluster. The audit log records every such call.
     pub(super) changes: bool,
 }
 
@@ -49,7 +50,7 @@ const fn change(path: &'static str, rule: Rule) -> Method {
     Method { path, rule, changes: true }
 }
 
-/// An HTTP route with the rule of the gRPC methods that it stands for. The build fails if their rules differ.
+/// An HTTP route with the rule of its equivalent gRPC methods. The build fails if their rules differ.
 const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
     let Method { rule, changes, .. } = *grpc_method(grpc_paths[0]);
     let mut index = 1;
@@ -114,7 +115,7 @@ pub static METHODS: &[Method] = &[
     method("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", User),
 ];
 
-/// All HTTP routes. A route has a rule of its own only if no gRPC method does its work.
+/// All HTTP routes. A route has its own rule only if it has no equivalent gRPC method.
 pub static ROUTES: &[Method] = &[
     route("/v1/keyspaces/{keyspace}/keys/{key}", &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Delete"]),
     route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range"]),
@@ -141,7 +142,7 @@ pub static ROUTES: &[Method] = &[
     method("/ui/{file}", Login),
 ];
 
-/// Stands for each HTTP path without a route. Its handler only says so.
+/// The route name for every unknown HTTP path. Its handler only returns "not found".
 pub(crate) const NO_ROUTE: &str = "";
 
 impl Method {

@@ -1,6 +1,6 @@
-//! Which clients and nodes get in, and what they may do. docs/design/security.md has the reasons.
+//! Authentication and authorization of clients and nodes. docs/design/security.md explains the design.
 //!
-//! A request passes three stages. Its [`Connection`] has TLS and perhaps a certificate. Its [`Caller`] has a verified
+//! A request passes three stages. Its [`Connection`] may have TLS and a certificate. Its [`Caller`] has a verified
 //! credential and a [`Method`]. A [`Permit`] has the caller's rights in the latest state, for one operation.
 
 mod methods;
@@ -44,16 +44,16 @@ use settings::Settings;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, watch};
 
-/// What all ports of a node share.
+/// The security state that all ports of a node share.
 pub struct Security {
     node: NodeId,
     settings: Settings,
     signer: Signer,
-    /// Straight from the epoch log: the pump's copy can be older.
+    /// The cluster state directly from the epoch log, because the event loop's copy can be older.
     states: OnceLock<watch::Receiver<Arc<State>>>,
     tls: ArcSwapOption<NodeTls>,
     blocked: ArcSwap<Blocked>,
-    /// Why changed files are not in use.
+    /// The errors from the latest reload of the certificates and the block file.
     file_problems: Mutex<Vec<String>>,
     reload: Notify,
     passwords: Passwords,
@@ -74,7 +74,7 @@ impl Security {
     /// Loads the certificates and the block file.
     ///
     /// # Errors
-    /// When one of these files can't be used.
+    /// If a certificate or the block file can't be loaded.
     pub fn open(node: NodeId, settings: Settings, keys: &ClusterKeys) -> anyhow::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             node,
@@ -94,13 +94,13 @@ impl Security {
         }))
     }
 
-    /// Without TLS, and without an epoch log.
+    /// Creates an instance without TLS and without an epoch log.
     #[cfg(test)]
     pub(crate) fn of_test(node: u64) -> Arc<Self> {
         Self::open(NodeId(node), Settings::default(), &[7; 32].into()).expect("it reads no file")
     }
 
-    /// Takes users and rights from the epoch log from now on.
+    /// Subscribes to the epoch log, which supplies the users and their rights.
     pub fn follow(&self, states: watch::Receiver<Arc<State>>) {
         self.states.get_or_init(|| states);
     }
@@ -115,7 +115,7 @@ impl Security {
         self.state().access.revoked.contains(&key.0) || self.blocked.load().keys.contains(&key.0)
     }
 
-    /// Waits a short time until the audit log is written.
+    /// Flushes the audit log, with a short timeout.
     pub(crate) async fn close(&self) {
         self.audit.flush().await;
     }

@@ -1,4 +1,4 @@
-//! Password hashes (argon2id, 19 MiB, 2 passes), and the bounds on what guessing can cost and achieve.
+//! Password hashing (argon2id, 19 MiB, 2 passes), with limits on the cost and the rate of guesses.
 
 use super::denial::Denial;
 use super::recent::Recent;
@@ -13,20 +13,21 @@ use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
 const CHARACTERS_MIN: usize = 8;
 const BYTES_MAX: usize = 1_024;
 const HASHING_MAX: usize = 2;
-/// All workers of a large deployment may log in at once. Those with one password need only one hash.
+/// The most logins that may wait for hashing. All workers of a large deployment may log in at once, and those that
+/// share a password need only one hash.
 const WAITING_MAX: usize = 4_096;
-/// After this number of wrong guesses, an address gets one try a second for that user. No account is ever locked.
+/// After this number of wrong guesses, an address gets one attempt per second for that user. No account is ever locked.
 const FAILURES_FREE: u32 = 10;
 const THROTTLE_MS: u64 = 1_000;
-/// Failures count until there was none for this time.
+/// The failure count resets after this long without a failure.
 const FAILURES_KEPT_MS: u64 = 60_000;
-/// HTTP Basic sends the password with each request, so a right one is remembered for this time.
+/// HTTP Basic sends the password with each request, so a correct password is cached for this long.
 const REMEMBERED_MS: u64 = 300_000;
 
 /// The digest of a user's name, and an address.
 type Guesser = ([u8; 32], IpAddr);
 
-/// One try to log in.
+/// One login attempt.
 pub(super) struct Attempt<'a> {
     pub(super) user: &'a str,
     pub(super) password: &'a str,
@@ -38,9 +39,9 @@ pub(super) struct Passwords {
     hashing: Arc<Semaphore>,
     waiting: Semaphore,
     failures: Mutex<Recent<Guesser, u32>>,
-    /// Digests of a stored hash together with its password.
+    /// The cache of correct passwords. Each key is a digest of the stored hash and the password.
     remembered: Mutex<Recent<[u8; 32], ()>>,
-    /// Such digests of wrong passwords. A client that repeats one makes no new guess.
+    /// The cache of wrong passwords. Repeating a wrong password does not count as a new guess.
     wrong: Mutex<Recent<(Guesser, [u8; 32]), ()>>,
     digest_key: [u8; 32],
 }
@@ -57,14 +58,14 @@ impl Passwords {
         }
     }
 
-    /// Compares a password with the stored hash. Without one it fails, and takes just as long.
+    /// Compares a password with the stored hash. If there is no stored hash, fails after an equally long computation.
     pub(super) async fn verify(&self, attempt: Attempt<'_>, stored: Option<&str>) -> Result<(), Denial> {
         let Attempt { user, password, from, now_ms } = attempt;
         if user.len().max(password.len()) > BYTES_MAX {
             return Err(Denial::Password);
         }
         let (source, pair) = ((self.digest(user, ""), from), self.digest(stored.unwrap_or_default(), password));
-        // The throttle comes first, or a guesser could test passwords against those in memory at any rate.
+        // Check the throttle first. Otherwise an attacker could test passwords against the cache at an unlimited rate.
         let is_remembered = || {
             self.check_throttle(&source, now_ms)?;
             if is_recent(&self.wrong, (source, pair), now_ms) {
@@ -76,11 +77,11 @@ impl Passwords {
             return Ok(());
         }
         let turn = self.turn().await?;
-        // Parallel tries may have found the password right, or wrong too often, while this one waited.
+        // While this attempt waited, concurrent attempts may have cached the result or triggered the throttle.
         if is_remembered()? {
             return Ok(());
         }
-        // A try counts as failed until it has succeeded, so cancelled tries are throttled too.
+        // An attempt counts as failed until it has succeeded, so cancelled attempts are throttled too.
         self.count_failure(source, now_ms);
         let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
         let (is_right, _turn) = compute(turn, move || matches(&password, stored.as_deref())).await?;
@@ -118,7 +119,7 @@ impl Passwords {
     }
 }
 
-/// A password stays remembered while it is in use, so a busy client never waits for a hash again.
+/// Whether `key` is in a password cache. A hit refreshes the entry, so an active client never waits for a hash again.
 fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
     let mut passwords = lock(passwords);
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
@@ -128,7 +129,8 @@ fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> b
     is_known
 }
 
-/// The thread holds the turn, so a client that cancels its call frees none.
+/// Runs `work` on a blocking thread. The thread holds the permit, so a client can't free the permit by cancelling its
+/// call.
 async fn compute<T: Send + 'static>(
     turn: Turn,
     work: impl FnOnce() -> T + Send + 'static,
@@ -149,7 +151,7 @@ impl Security {
     }
 }
 
-/// `None`: there is no memory for it.
+/// Hashes a password with a random salt. `None` if there is not enough memory.
 fn hash(password: &str) -> Option<String> {
     Some(Argon2::default().hash_password_with_salt(password.as_bytes(), &random::<16>()).ok()?.to_string())
 }
@@ -181,7 +183,7 @@ mod tests {
         assert_eq!(verify(attempt("the right one", 1, 999)).await, Err(Denial::Throttled));
         assert_eq!(verify(attempt("the right one", 1, 1_000)).await, Ok(()));
         let removed = passwords.verify(attempt("the right one", 2, 1_000), None).await;
-        assert_eq!(removed, Err(Denial::Password), "a remembered password ends with its hash");
+        assert_eq!(removed, Err(Denial::Password), "a cached password is invalid once its hash is removed");
     }
 
     #[tokio::test]

@@ -31,14 +31,15 @@ impl From<OperationKind> for Action {
     }
 }
 
-/// The rights of a caller in one state. It must not be kept across a wait.
+/// A caller's rights in one cluster state. Do not hold a permit across an `await`, because the rights may change.
 #[derive(Debug)]
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// That of the cluster, or `On` where the node's own settings demand it.
+    /// The cluster's access mode, or `On` if this node's settings or the method require it.
     mode: Mode,
-    /// A joining node replays the log through states that had no users yet. So it trusts none before its own entry.
+    /// Whether the state's rights can be trusted. A joining node replays states from before users existed, so it trusts
+    /// no state before its own join entry.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -52,7 +53,8 @@ impl Caller {
         let is_strict = policy.insecure == Some(false) && !self.connection.address.is_loopback();
         let rights = self.rights(state);
         let is_root = rights.is_ok() && matches!(self.proof, Ok(Proof { credential: Credential::Root, .. }));
-        // Otherwise any client could give itself a user before rights are enforced.
+        // Managing users always needs a credential. Otherwise any client could create a user for itself before rights
+        // are enforced.
         let manages_users = self.method.rule == Rule::Cluster(Right::Users);
         Permit {
             caller: self,
@@ -76,7 +78,7 @@ impl Caller {
 }
 
 impl<'a> Permit<'a> {
-    /// Checks what the method needs, before its request is read.
+    /// Checks the method's access rule, before the request is read.
     pub(super) fn enter(&self) -> Result<(), Fault> {
         let source = || self.caller.source();
         match self.caller.method.rule {
@@ -92,7 +94,7 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Checks an operation on a keyspace. The answer does not depend on whether the keyspace exists.
+    /// Authorizes an operation on a keyspace. The result does not depend on whether the keyspace exists.
     pub(crate) fn require(&self, action: Action, keyspace: &str) -> Result<(), Fault> {
         self.decide(Some(action.1), keyspace, || self.source(action, keyspace))
     }
@@ -102,7 +104,7 @@ impl<'a> Permit<'a> {
         self.mode == Mode::On
     }
 
-    /// Whether an answer may have a part that needs this right. Nothing is recorded.
+    /// Whether a response may include data that needs `right`. The check is not counted or audited.
     pub(crate) fn shows(&self, right: Right, keyspace: &str) -> bool {
         !self.enforces() || self.rights.is_ok_and(|rights| rights.allows(right, keyspace))
     }
@@ -112,7 +114,7 @@ impl<'a> Permit<'a> {
         [Right::Observe, Right::Read, Right::Write, Right::Admin].into_iter().any(|right| self.shows(right, name))
     }
 
-    /// Demands a valid credential in every mode.
+    /// Requires a valid credential, in every access mode.
     pub(crate) fn authenticated(&self) -> Result<(&'a Proof, Rights<'a>), Fault> {
         self.check_known()?;
         match (&self.caller.proof, self.rights) {
@@ -121,7 +123,8 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// The name for the history. What a client says about itself counts only while access control is off.
+    /// The author's name for the history of the epoch log. The client's `unproven` name is used only while access
+    /// control is off.
     pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
         if self.enforces() {
             self.enter()?;
@@ -142,9 +145,9 @@ impl<'a> Permit<'a> {
         Err(forming.unwrap_or(OpError::NotAdmitted).into())
     }
 
-    /// Without a `right`, a valid credential is enough.
+    /// Checks a right according to the access mode. If `right` is `None`, a valid credential is enough.
     fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> Source) -> Result<(), Fault> {
-        // An operator must see why a node does not join.
+        // Observing works before the node has joined, so that an operator can see why it does not join.
         if self.enforces() || !matches!(right, None | Some(Right::Observe)) {
             self.check_known()?;
         }
@@ -186,7 +189,7 @@ impl<'a> Permit<'a> {
     }
 }
 
-/// A client can send a name of any length.
+/// Truncates a keyspace name for messages and the audit log. A client can send a name of any length.
 fn cut(keyspace: &str) -> &str {
     &keyspace[..keyspace.floor_char_boundary(NAME_BYTES_MAX)]
 }

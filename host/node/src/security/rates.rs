@@ -1,6 +1,7 @@
-//! Rate limits of users on this node: token buckets that hold one second.
+//! Per-user rate limits on this node, as token buckets that hold one second's worth of tokens.
 //!
-//! A bucket can go into debt. The size of an answer is only known afterwards, and one value may exceed the rate.
+//! A bucket can be overdrawn, because the size of a response is known only afterwards and one value may exceed the
+//! rate.
 
 use super::lock;
 use mks_logic::cluster::access::RateLimits;
@@ -8,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// What a request or an answer takes from the buckets.
+/// The tokens that a request or a response takes from the buckets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     pub(super) operations: usize,
@@ -20,11 +21,11 @@ pub(super) struct Cost {
 pub(super) struct Exceeded {
     pub(super) rate: u64,
     pub(super) unit: &'static str,
-    /// Until the next request is admitted.
+    /// The time until the next request is admitted.
     pub(super) wait: Duration,
 }
 
-/// What is missing from the two buckets of a user.
+/// The tokens that a user has spent from the two buckets and that are not yet refilled.
 #[derive(Debug)]
 struct Spent {
     operations: f64,
@@ -58,12 +59,12 @@ impl Spent {
     }
 }
 
-/// Only users with a limit have an entry.
+/// The token buckets of all users who have a rate limit.
 #[derive(Debug, Default)]
 pub(super) struct Rates(Mutex<HashMap<String, Spent>>);
 
 impl Rates {
-    /// Takes the cost, unless a bucket is empty.
+    /// Deducts `cost`, or fails if a bucket is empty.
     pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), Exceeded> {
         let mut users = lock(&self.0);
         let spent = users.entry(user.to_owned()).or_insert(Spent { operations: 0.0, bytes: 0.0, at: now });
@@ -71,7 +72,7 @@ impl Rates {
         spent.check(limits).map(|()| spent.add(cost))
     }
 
-    /// Takes the bytes of an answer, whatever the buckets hold.
+    /// Deducts the bytes of a response, even if that overdraws the bucket.
     pub(super) fn charge(&self, user: &str, bytes: usize) {
         if let Some(spent) = lock(&self.0).get_mut(user) {
             spent.add(Cost { operations: 0, bytes });
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_answer_is_paid_for_afterwards() {
+    fn a_large_response_delays_the_following_requests() {
         let (rates, begun) = (Rates::default(), Instant::now());
         let limits = RateLimits { operations_per_second: 0, bytes_per_second: 1_000 };
         let admit = |s| rates.admit("ada", limits, Cost::default(), begun + Duration::from_secs(s));

@@ -1,17 +1,17 @@
-//! A bounded map for what clients did lately. Clients choose its keys, so it must not grow with them.
+//! A bounded map of recent client activity. Clients choose the keys, so the map must not grow without limit.
 
 use std::collections::BTreeMap;
 
 const ENTRIES_MAX: usize = 1_024;
 
-/// When it is full, it forgets the half that was used least recently.
+/// A map that evicts the least recently used half of its entries when it is full.
 #[derive(Debug)]
 pub(super) struct Recent<K, V>(BTreeMap<K, Used<V>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Used<V> {
     pub(super) value: V,
-    /// Unix milliseconds.
+    /// The time of the last use, in Unix milliseconds.
     pub(super) last_ms: u64,
 }
 
@@ -43,7 +43,7 @@ impl<K: Ord, V: Default> Recent<K, V> {
 }
 
 impl<V> Used<V> {
-    /// Also false after the clock was set back by more than that time.
+    /// Whether the last use was within `span_ms` of `now_ms`. Also false if the clock was set back by more than that.
     pub(super) const fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) < span_ms
     }

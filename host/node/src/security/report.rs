@@ -44,7 +44,7 @@ impl Security {
         warnings
     }
 
-    /// Those whose text stays the same, so that the log has each once.
+    /// The warnings whose text does not change over time, so that each is logged only once.
     pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
         let mut warnings =
             Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));

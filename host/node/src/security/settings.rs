@@ -5,22 +5,20 @@ use mks_tls::{Identity, NodeTls, Port};
 use serde::Deserialize;
 use std::path::PathBuf;
 
-/// All that [`super::Security`] takes from the configuration.
+/// The settings of [`super::Security`].
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// `[tls]`
     pub tls: Tls,
-    /// `[security]`
+    /// The section `[security]`.
     pub policy: Policy,
-    /// `[audit]`
     pub audit: Audit,
-    /// Has the audit log, unless `audit.to` names another place.
+    /// The directory of the audit log, unless `audit.to` is set.
     pub data_dir: PathBuf,
     /// Ports that other machines can reach.
     pub exposed: Vec<Port>,
 }
 
-/// The setting with the address of a port.
+/// The name of the setting that holds a port's address.
 pub(crate) const fn setting_of(port: Port) -> &'static str {
     match port {
         Port::Client => "listen.client",
@@ -30,30 +28,30 @@ pub(crate) const fn setting_of(port: Port) -> &'static str {
 }
 
 impl Settings {
-    /// The settings of the ports that other machines can use without TLS, as a list for people.
+    /// A human-readable list of the ports that other machines can reach without TLS, by the names of their settings.
     pub(crate) fn plain_ports(&self) -> Option<String> {
         let plain = self.exposed.iter().copied().filter(|port| !self.tls.is_required(*port));
         Some(plain.map(setting_of).collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
     }
 }
 
-/// `[tls]`
+/// The section `[tls]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// The node's certificate, followed by those of intermediate CAs. Without it the node has no TLS.
+    /// The node's certificate, followed by those of intermediate CAs. If unset, the node has no TLS.
     pub cert: Option<PathBuf>,
-    /// Its private key.
+    /// The private key of the node's certificate.
     pub key: Option<PathBuf>,
     /// The CAs that sign the certificates of nodes and users.
     pub ca: Option<PathBuf>,
-    /// For the client port and the HTTP port.
+    /// Whether the client port and the HTTP port require TLS.
     pub clients: Option<Demand>,
-    /// For connections from and to other nodes.
+    /// Whether connections from and to other nodes require TLS.
     pub peers: Option<Demand>,
 }
 
-/// `tls.clients`, `tls.peers`
+/// The value of `tls.clients` or `tls.peers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Demand {
@@ -69,7 +67,7 @@ impl Tls {
         self.cert.is_some() && demand != Some(Demand::Accept)
     }
 
-    /// `None`: the node has no TLS.
+    /// Loads the TLS files. `None` if the node has no TLS.
     pub(crate) fn load(&self, node: NodeId) -> Result<Option<NodeTls>, mks_tls::Error> {
         let (Some(cert), Some(key), Some(ca)) = (self.cert.clone(), self.key.clone(), &self.ca) else {
             return Ok(None);
@@ -78,19 +76,20 @@ impl Tls {
     }
 }
 
-/// `[security]`
+/// The section `[security]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// About open ports. Unset: warn. `true`: accept them. `false`: other machines always need TLS and a credential.
+    /// How to treat unprotected ports. Unset: warn. `true`: allow them. `false`: other machines always need TLS and a
+    /// credential.
     pub insecure: Option<bool>,
     /// A new cluster enforces rights from its start. Until this node knows the users, it serves only `root`.
     pub users: bool,
-    /// Lists users, token ids and key ids that this node refuses, whatever the epoch log says.
+    /// A file of users, token ids and key ids that this node rejects, regardless of the epoch log.
     pub blocked_file: Option<PathBuf>,
 }
 
-/// `[audit]`
+/// The section `[audit]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Audit {
@@ -101,7 +100,7 @@ pub struct Audit {
     /// The file is rotated at this size.
     #[serde(deserialize_with = "crate::format::size::setting")]
     pub file_bytes_max: u64,
-    /// Files that are kept, the current one included.
+    /// The number of files that are kept, including the current one.
     pub files_max: u32,
 }
 

@@ -23,7 +23,7 @@ impl Rotating {
         Self { settings, open: None }
     }
 
-    /// Appends a whole line or nothing. If another program has moved or deleted the file, a new one begins.
+    /// Appends a whole line or nothing. If another program has moved or deleted the file, creates a new one.
     pub(super) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let Settings { path, bytes_max, .. } = &self.settings;
         let mut found = fs::metadata(path).ok();
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_file_goes_and_a_deleted_one_is_made_again() {
+    fn rotation_removes_the_oldest_file_and_a_deleted_file_is_recreated() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("a.jsonl");
         let mut file = Rotating::new(Settings { path: path.clone(), bytes_max: 4, files_max: 3 });

@@ -1,4 +1,4 @@
-//! What follows the check of a data request: its rate limit, its lines in the audit log, and the checks of its stream.
+//! Rate limits and auditing for authorized data requests, and the repeated authorization of streams.
 
 use super::{Action, Permit};
 use crate::format::fault::{Fault, Reason};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// A throttled stream looks at its user's limits again after this time at the latest.
+/// A throttled stream checks its user's limits again after at most this long.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Permit<'_> {
@@ -67,7 +67,7 @@ impl Permit<'_> {
 }
 
 impl Caller {
-    /// Counts the bytes of an answer towards the user's rate limit.
+    /// Counts the bytes of a reply towards the user's rate limit.
     pub(crate) fn charge(&self, reply: &Reply) {
         if self.is_limited.load(Ordering::Relaxed)
             && let Ok(proof) = &self.proof
@@ -94,7 +94,8 @@ impl Caller {
         guarded.boxed()
     }
 
-    /// `None`: the items may be sent now, and are counted.
+    /// How long a stream must pause before it sends `items`. `None` means that it may send them, and their bytes were
+    /// charged.
     fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
         let state = self.state();
         let permit = self.permit(&state);
