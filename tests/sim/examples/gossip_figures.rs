@@ -1,12 +1,19 @@
-//! What membership costs and how fast it is in large clusters, as a table for `docs/development/benchmarks.md`:
+//! Measures the traffic and the failure detection time of gossip in large clusters. Prints a table for
+//! `docs/development/benchmarks.md`:
 //!
-//! `cargo run --release -p mks-tests-sim --example gossip_figures`
+//! `cargo run --release -p mks-tests-sim --example gossip_stats`
 //!
-//! For every number of nodes, with and without losses on the network: what each node sends while nothing happens, and
-//! how long it takes until the first and the last node know of one that died. It fails when that is longer than 15
-//! simulated seconds, when a node that lives is taken for dead at the end, or when the price per node grows with the
-//! cluster. What runs is `mks_logic::cluster::gossip` at default settings; the network takes 0.5 to 5 ms. A datagram's seal, 65
-//! bytes, and the headers of UDP and IP are not counted.
+//! For each cluster size, with and without packet loss, the table has the idle traffic of a node. It also has the time
+//! until the first and the last node detect a crash.
+//!
+//! The program fails in three cases:
+//!
+//! - Detection takes more than 15 simulated seconds.
+//! - A live node is considered dead at the end.
+//! - The traffic per node grows with the cluster.
+//!
+//! The program runs `mks_logic::cluster::gossip` with default settings and a network delay of 0.5 to 5 ms. The byte
+//! counts exclude the UDP and IP headers, and the 65 bytes that authenticate a datagram.
 
 use bytes::Bytes;
 use mks_logic::cluster::gossip::{GossipSettings, Membership};
@@ -17,15 +24,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 const SECOND: u64 = 1_000_000;
-/// Until everybody has heard of everybody.
+/// The time for all nodes to discover each other.
 const WARM_UP: u64 = 20 * SECOND;
 const MEASURED: u64 = 30 * SECOND;
-/// A dead node must be known everywhere by then.
+/// All nodes must detect a crash within this time.
 const KNOWN_WITHIN: u64 = 15 * SECOND;
-/// The price of a node in the largest cluster, over that in a small one.
+/// The maximum ratio of the traffic per node in a large cluster to that in the smallest cluster.
 const GROWTH_MAX: f64 = 1.5;
 
-/// Dice, so that everybody gets the same table: SplitMix64.
+/// A seeded random number generator (SplitMix64), which makes the table reproducible.
 struct Dice(u64);
 
 impl Dice {
@@ -47,13 +54,13 @@ enum Event {
 struct Town {
     now: u64,
     roster: BTreeMap<NodeId, Member>,
-    /// Those that have started.
+    /// The nodes that have started.
     nodes: BTreeMap<NodeId, Membership>,
     dead: Option<NodeId>,
-    /// When, in which order among equals, and what.
+    /// Each event with its time, and a sequence number that breaks ties.
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     scheduled: u64,
-    /// When each node wakes next.
+    /// The time of each node's next tick.
     wakes: BTreeMap<NodeId, u64>,
     loss_percent: u64,
     dice: Dice,
@@ -87,7 +94,7 @@ impl Town {
             datagrams: 0,
             bytes: 0,
         };
-        // Nodes don't start in one moment: their periods would be one.
+        // Stagger the starts, so that the gossip periods of the nodes are not synchronized.
         for id in (1..=count).map(NodeId) {
             let at = town.dice.below(SECOND);
             town.schedule(at, Event::Start(id));
@@ -100,7 +107,7 @@ impl Town {
         self.events.push(Reverse((at, self.scheduled, event)));
     }
 
-    /// One call of a node, and what it sends.
+    /// Calls a node, and then schedules its next tick and the datagrams that it sends.
     fn with(&mut self, id: NodeId, call: impl FnOnce(&mut Membership, Now, &mut Vec<(NodeId, Bytes)>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let mut out = Vec::new();
@@ -137,7 +144,7 @@ impl Town {
                 }
                 Event::Arrive { from, to, data } if self.dead != Some(to) => {
                     self.with(to, |node, now, out| {
-                        node.datagram(now, from, INCARNATION, &data, out).expect("honest members alone are here");
+                        node.datagram(now, from, INCARNATION, &data, out).expect("all datagrams are valid");
                     });
                 }
                 Event::Wake(_) | Event::Arrive { .. } => {}
@@ -146,12 +153,12 @@ impl Town {
         self.now = end;
     }
 
-    /// How many of those who live take `id` for dead.
+    /// The number of live nodes that consider `id` dead.
     fn know_dead(&self, id: NodeId) -> usize {
         self.nodes.iter().filter(|(viewer, node)| self.dead != Some(**viewer) && !node.is_alive(id)).count()
     }
 
-    /// Pairs of nodes that live of which one takes the other for dead.
+    /// The number of pairs of live nodes in which the first node considers the second dead.
     fn mistaken(&self) -> usize {
         self.nodes.keys().filter(|id| self.dead != Some(**id)).map(|id| self.know_dead(*id)).sum()
     }
@@ -185,9 +192,9 @@ fn measure(count: u64, loss_percent: u64) -> Row {
         }
     }
     let last = town.now;
-    // Whoever was suspected wrongly has had the time to say so.
+    // Give wrongly suspected nodes time to refute the suspicion.
     town.run_until(last + 5 * SECOND);
-    assert_eq!(town.mistaken(), 0, "some of {count} nodes that live are taken for dead");
+    assert_eq!(town.mistaken(), 0, "some of {count} live nodes are considered dead");
     let since = |at: u64| (at - died) as f64 / SECOND as f64;
     Row { datagrams, bytes, first_s: since(first.unwrap_or(last)), last_s: since(last) }
 }
@@ -205,7 +212,7 @@ fn main() {
             );
             let small = small.get_or_insert(row);
             let flat = row.datagrams <= small.datagrams * GROWTH_MAX && row.bytes <= small.bytes * GROWTH_MAX;
-            assert!(flat, "the price of a node grows with the cluster");
+            assert!(flat, "the traffic per node grows with the cluster");
         }
     }
 }

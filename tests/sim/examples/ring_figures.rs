@@ -1,10 +1,16 @@
-//! The solver's figures, as a table for `docs/development/benchmarks.md`:
+//! Measures the balance, the data movement and the speed of the ring solver. Prints a table for
+//! `docs/development/benchmarks.md`:
 //!
-//! `cargo run --release -p mks-tests-sim --example ring_figures`
+//! `cargo run --release -p mks-tests-sim --example ring_stats`
 //!
-//! For every number of nodes: how far the busiest node is above its share, what adding and removing one node moves,
-//! compared with the least that can be moved for such loads, and how long the slowest solve took. Every table is
-//! verified as every node would: spread over zones, and no node above its share rounded up, or 5 % above it.
+//! For each cluster size, the table has:
+//!
+//! - the load of the busiest node, relative to its fair share
+//! - the partitions that move when one node is added or removed, relative to the minimum for the resulting loads
+//! - the duration of the slowest solve
+//!
+//! Each ring is verified as a node would verify it. Owners must be spread over zones, and no node may exceed its share
+//! by more than rounding or 5 %.
 
 use mks_logic::cluster::ring::{Candidate, Ring};
 use mks_logic::model::id::NodeId;
@@ -12,7 +18,7 @@ use std::time::Instant;
 
 const COPIES: u8 = 3;
 
-/// Dice, so that everybody gets the same table: SplitMix64.
+/// A seeded random number generator (SplitMix64), which makes the table reproducible.
 struct Dice(u64);
 
 impl Dice {
@@ -24,7 +30,7 @@ impl Dice {
     }
 }
 
-/// Node, zone, weight.
+/// The id, zone and weight of each node.
 type Nodes = Vec<(u64, String, u32)>;
 
 fn cluster(nodes: u64, mixed: bool) -> Nodes {
@@ -34,7 +40,7 @@ fn cluster(nodes: u64, mixed: bool) -> Nodes {
         if !mixed {
             return (id, String::new(), 100);
         }
-        // At least three zones, so that every partition can lie in three.
+        // Use at least three zones, so that every partition can have owners in three zones.
         let zone = if id <= 3 { id } else { dice.below(zones) + 1 };
         (id, format!("z{zone}"), 50 + dice.below(151) as u32)
     };
@@ -60,9 +66,9 @@ impl Solver<'_> {
             nodes.iter().map(|(id, zone, weight)| Candidate { node: NodeId(*id), zone, weight: *weight }).collect();
         let width = COPIES.min(nodes.len() as u8);
         let began = Instant::now();
-        let ring = Ring::solve(self.bits, width, &candidates, previous).expect("every cluster has a table");
+        let ring = Ring::solve(self.bits, width, &candidates, previous).expect("every cluster has a ring");
         self.worst.millis = self.worst.millis.max(began.elapsed().as_millis());
-        ring.verify(self.bits, &candidates).expect("every table is right");
+        ring.verify(self.bits, &candidates).expect("the solver returns a valid ring");
         ring
     }
 }
@@ -71,7 +77,7 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// What moved, relative to the least for these loads.
+/// The number of moved partition replicas, relative to the minimum for the new loads.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));
@@ -83,13 +89,13 @@ fn measure(nodes: u64, bits: u8, mixed: bool, worst: &mut Worst) {
     let mut solver = Solver { bits, worst };
     let ring = solver.solve(&all, None);
     if !mixed {
-        // Loads are whole numbers: a share is rounded up before anybody is called unbalanced.
+        // Loads are integers, so round the fair share up before comparing.
         let share = (u64::from(ring.width()) << bits).div_ceil(nodes);
         let busiest = loads(&ring, &all).into_iter().max().unwrap_or(0);
         solver.worst.imbalance = solver.worst.imbalance.max(busiest as f64 / share as f64);
     }
     if nodes > 3 {
-        // The first three keep the zones at three.
+        // Never remove one of the first three nodes, which guarantee three zones.
         let mut fewer = all.clone();
         fewer.remove(3 + (nodes as usize - 3) / 2);
         let without = solver.solve(&fewer, Some(&ring));
@@ -111,7 +117,7 @@ fn main() {
         for bits in [8, 11, 14] {
             for mixed in [false, true] {
                 let mut worst = Worst::default();
-                // One node has no zones to choose, and three are needed for the spread.
+                // Random zones need at least three nodes to spread the owners.
                 for nodes in counts.clone().filter(|nodes| !mixed || *nodes >= 3) {
                     measure(nodes, bits, mixed, &mut worst);
                 }

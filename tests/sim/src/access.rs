@@ -1,5 +1,5 @@
-//! Administrators who change users, roles and tokens at the same time. Their entries overtake each other on the way to
-//! the epoch log, and reach each node after any delay.
+//! Simulates administrators who change users, roles and tokens concurrently. Their entries are reordered on the way to
+//! the epoch log, and reach each node after a random delay.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -10,15 +10,15 @@ use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, ApiToken, Credential, Grant, UserChange};
 use mks_logic::model::id::NodeId;
 
-/// Runs with such administrators, percent.
+/// Share of runs with changes of users, roles and tokens.
 const ACCESS_PERCENT: u64 = 8;
-/// Changes that are proposed at the same moment.
+/// The number of changes that are proposed at the same moment.
 const CHANGES: usize = 8;
-/// Few names, so that they are removed and used again.
+/// Few names, so that names are often removed and reused.
 pub(crate) const USERS: [&str; 2] = ["first", "second"];
 const ROLES: [&str; 2] = ["one", "other"];
 const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
-/// Ids of tokens and of public keys are below this.
+/// The exclusive upper bound of the ids of tokens and public keys.
 pub(crate) const IDS: u64 = 2;
 
 impl Plan {
@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// A node takes the rights that it enforces from its latest state.
+    /// Updates the rights that a node enforces from its latest cluster state.
     pub(crate) fn learn_rights(&mut self, id: NodeId) {
         let mutation = self.site.plan.mutation;
         let machine = self.machine(id);

@@ -1,4 +1,5 @@
-//! Clients that ask one thing after the other and remember what they heard.
+//! Simulated clients. Each client sends one request at a time, retries some failures, and records the results in the
+//! history.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -18,34 +19,34 @@ use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
-/// Deadlines that clients choose, milliseconds; `None` leaves it to the node.
+/// The deadlines that clients choose from. `None` selects the node's default.
 const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
-/// The same where epochs are short: what is not over keeps them open.
+/// The deadlines in runs with short epochs. An unfinished write prevents its epoch from closing.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
 
-/// One request that waits for its reply.
+/// A request that waits for its reply.
 #[derive(Clone, Debug)]
 pub struct Asked {
-    /// `None`: asked by the run itself.
+    /// `None` for a request that the simulator itself sends as a check.
     pub client: Option<usize>,
-    /// What.
     pub request: Request,
-    /// Whom, and which of its processes.
+    /// The node that received the request.
     pub node: NodeId,
-    /// See [`Asked::node`].
+    /// The boot id of the process that received the request.
     pub opening: u128,
-    /// When this attempt was sent, true time and that node's monotonic clock, microseconds.
+    /// When this attempt was sent, in true time.
     pub sent_us: u64,
-    /// See [`Asked::sent_us`].
+    /// When this attempt was sent, on the node's monotonic clock.
     pub sent_mono_us: u64,
-    /// What it does to which key, as positions in the history.
+    /// The indexes of the request's events in the history, one for each key.
     pub events: Vec<usize>,
-    /// That node is the one that coordinates it, as far as it knows.
+    /// According to its own state, the node coordinates the request and does not forward it.
     pub coordinates: bool,
 }
 
 impl Asked {
-    /// The reply to each of its events, with their positions in the history. A page may leave some for the next one.
+    /// Splits a reply into one reply for each event, with the event's index in the history. Omits the keys that a range
+    /// read leaves for its next page.
     #[must_use]
     pub fn answers(&self, reply: &Reply, site: &Site) -> Vec<(usize, Reply)> {
         match &self.request.operation {
@@ -55,31 +56,30 @@ impl Asked {
     }
 }
 
-/// See the module's own words.
+/// All clients of a run.
 #[derive(Debug)]
 pub struct Clients {
     dice: Dice,
-    /// Says which writes are sloppy.
+    /// Decides which writes are sloppy.
     sloppy: Dice,
-    /// Says which reads ask for a page.
+    /// Decides which reads become range reads or scans.
     pages: Dice,
-    /// Says which node gets a retry of an operation on a data type.
+    /// Decides which node gets the retry of a data type operation.
     retries: Dice,
-    /// Whether clients send such operations.
+    /// Whether the workload sends data type operations.
     typed: bool,
-    /// What each client shall ask once more, because the outcome was unknown.
+    /// The request that each client will retry because its outcome is unknown.
     again: Vec<Option<Asked>>,
-    /// What each client knows of each key; the last one is the run itself.
+    /// What each client has seen of each key. The last element is for the simulator's own requests.
     known: Vec<BTreeMap<usize, Known>>,
     open: BTreeMap<Ticket, Asked>,
     tickets: u64,
     serial: u64,
-    /// Requests asked so far.
+    /// The number of requests that clients have sent, including retries.
     pub asked: u64,
 }
 
 impl Clients {
-    /// Clients of this run.
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let dice = Dice::new(plan.seed, part::CLIENTS);
@@ -102,26 +102,27 @@ impl Clients {
         }
     }
 
-    /// How long a client waits before it asks again, microseconds.
+    /// Draws a client's pause before its next request, in microseconds.
     pub fn pause(&mut self, plan: &Plan) -> u64 {
-        // Now and then until what was deleted may be purged.
+        // Sometimes pause long enough for tombstones to be purged.
         let rests = plan.workload == Kind::Graves && self.dice.chance(10);
         self.dice.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
     }
 
-    /// All clocks went on by so much, and nothing else.
+    /// Excludes skipped time from the latency of the pending requests.
     pub(crate) fn leaped(&mut self, by_us: u64) {
         self.open.values_mut().for_each(|asked| asked.sent_mono_us += by_us);
     }
 
-    /// What this client asks next, and whom. `None`: nobody is there, or enough was asked.
+    /// Returns a client's next request and the node to send it to. Returns `None` if no node is running or the load has
+    /// ended.
     pub fn next(&mut self, client: usize, site: &mut Site) -> Option<(NodeId, Ticket, Request)> {
         let alive: Vec<NodeId> = site.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
         if site.phase != Phase::Safety || alive.is_empty() || self.asked >= site.plan.operations {
             return None;
         }
         self.asked += 1;
-        // A retry of an operation on a data type goes to any node, as gRPC sends it.
+        // The retry of a data type operation may go to any node, as it does with gRPC.
         if let Some(mut again) = self.again[client].take_if(|_| self.typed).filter(|again| is_recent(again, site)) {
             if !alive.contains(&again.node) || self.retries.chance(60) {
                 again.node = self.retries.pick(&alive);
@@ -132,8 +133,8 @@ impl Clients {
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
-        // Any other retry goes to the node that knows the request id, or nowhere. Where writes are siblings, it goes to
-        // the process that knows it: another one would write it once more.
+        // Any other retry goes only to the node that knows the request id. In a causal keyspace it must reach the same
+        // process, because a restarted process would create a second sibling.
         let knows = |asked: &Asked| {
             let same = site.machines[asked.node.0 as usize - 1].opening == asked.opening;
             let owns = coordinates(&asked.request, &site.machines[asked.node.0 as usize - 1]);
@@ -173,14 +174,14 @@ impl Clients {
         Some((node, ticket, request))
     }
 
-    /// The same request, or one for a page around its key.
+    /// Turns some reads into a range read or scan near their key. Returns other requests unchanged.
     fn page_of(&mut self, request: Request, node: NodeId, site: &Site) -> Request {
         let lists = site.plan.lists && site.machine(node).level > 0 && request.operation.reads();
         let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::invent(&mut self.pages, key));
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
 
-    /// More than the keyspace asks for is always allowed.
+    /// Picks the quorum of a request. 10 % of requests set a quorum, which is at least that of the keyspace.
     fn quorum(&mut self, plan: &Plan, writes: bool) -> Option<u8> {
         let (n, r, w) = plan.quorums;
         let least = if writes { w } else { r };
@@ -188,13 +189,14 @@ impl Clients {
         match plan.mutation {
             Some(Mutation::ReadQuorumShort) if !writes => Some(asked.unwrap_or(least).max(2) - 1),
             Some(Mutation::WriteQuorumShort) if writes => Some(asked.unwrap_or(least).max(2) - 1),
-            // What is more than enough now may be too few, or more than there are, in a moment.
+            // If N changes, an explicit quorum could become too small, or larger than N.
             _ if plan.faults.has(Fault::Copies) => None,
             _ => asked,
         }
     }
 
-    /// Remembers a request that is about to be sent, and which values the writer of each part has seen.
+    /// Registers a request that is about to be sent, and adds its events to the history. `observed` has the values that
+    /// the writer of each part has seen.
     pub fn ask(
         &mut self,
         client: Option<usize>,
@@ -216,19 +218,19 @@ impl Clients {
         self.put(Asked { client, request, node, opening, sent_us, sent_mono_us, events, coordinates })
     }
 
-    /// What the run itself knows of a key.
+    /// What the simulator's own requests have seen of the key with index `at`.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
     }
 
-    /// A client hears what it has seen, or wrote.
+    /// Updates what a client has seen of a key, after a read or write.
     fn learn(&mut self, client: usize, event: &crate::history::Event, reply: &Reply, kind: Kind) {
         let known = match (&event.act, reply) {
             (Act::Read(shown), Ok(Answer::Found { context: Some(context), .. })) => {
                 Known { context: Some(context.clone()), saw: shown.iter().filter_map(|value| *value).collect() }
             }
-            // Elements to remove.
+            // The client may later remove these elements from the set.
             (Act::Read(shown), Ok(Answer::Viewed { .. })) => {
                 Known { context: None, saw: shown.iter().filter_map(|value| *value).collect() }
             }
@@ -252,13 +254,14 @@ impl Clients {
         Ticket(self.tickets)
     }
 
-    /// A value for a write of the run itself.
+    /// Returns an unused value for one of the simulator's own writes.
     pub fn value(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
-    /// Takes in a reply. `None`: nobody waits for it.
+    /// Records a reply in the history, and returns its request. Returns `None` if no request with this ticket is
+    /// pending.
     pub fn replied(&mut self, ticket: Ticket, reply: &Reply, site: &mut Site) -> Option<Asked> {
         let asked = self.open.remove(&ticket)?;
         let mut all_good = true;
@@ -275,7 +278,8 @@ impl Clients {
         Some(asked)
     }
 
-    /// A node died: its clients hear nothing. Returns those who may go on; most send their operation again.
+    /// Drops the pending requests of a crashed node, and returns their clients. The clients retry 80 % of the data type
+    /// operations.
     pub fn lost(&mut self, node: NodeId) -> Vec<usize> {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
         let lost: Vec<Asked> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
@@ -287,20 +291,20 @@ impl Clients {
         lost.into_iter().filter_map(|asked| asked.client).collect()
     }
 
-    /// True when this one was not answered.
+    /// Whether the request with this ticket still waits for its reply.
     #[must_use]
     pub fn waits(&self, ticket: Ticket) -> bool {
         self.open.contains_key(&ticket)
     }
 
-    /// Requests that wait for a reply.
+    /// The number of requests that wait for a reply.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.open.len()
     }
 }
 
-/// The context as the client sends it.
+/// Returns the context to send. Only a deliberate bug changes the context.
 fn carried(context: Context, plan: &Plan) -> Context {
     if plan.mutation != Some(Mutation::PlainMaximum) {
         return context;
@@ -308,14 +312,14 @@ fn carried(context: Context, plan: &Plan) -> Context {
     context.spans().iter().map(|span| Span { first: 1, ..*span }).collect()
 }
 
-/// The id of a request: for an operation on a data type it says when it was made, as a UUIDv7 does.
+/// Makes a request id. The id of a data type operation is a UUIDv7, which contains its creation time.
 fn id(number: u64, site: &Site) -> u128 {
     let made_ms = u128::from(BIRTH_MS + site.now_us / MS);
     let uuid = made_ms << 80 | 7 << 76 | 2 << 62 | u128::from(number >> 2);
     if site.plan.workload.is_typed() { uuid } else { number.into() }
 }
 
-/// Clients give up on an operation after a minute.
+/// Whether a request is less than a minute old. Clients do not retry older requests.
 fn is_recent(asked: &Asked, site: &Site) -> bool {
     asked.events.iter().all(|at| site.now_us < site.history.events[*at].began + 60_000 * MS)
 }
@@ -324,7 +328,7 @@ fn sent(machine: &Machine, now_us: u64) -> (u64, u64) {
     (now_us, machine.now(now_us).mono_us)
 }
 
-/// Whether an ack of this request promises that the write stays, whatever the run does.
+/// Whether an acknowledgement of this request guarantees that the write survives all faults of the run.
 fn counts(request: &Request, plan: &Plan) -> bool {
     !plan.loses_power() || request.durability != Some(Durability::Os)
 }
@@ -337,7 +341,8 @@ fn heard(history: &mut History, at: usize, reply: &Reply, now_us: u64, counts: b
             event.act = Act::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // Until its hints are delivered a quorum read may miss it, and its stamp may be below or above others'.
+        // A sloppy write counts as unacknowledged: quorum reads may miss it until its hints are delivered. Its
+        // timestamp is also not ordered with other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.act = Act::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -348,32 +353,33 @@ fn heard(history: &mut History, at: usize, reply: &Reply, now_us: u64, counts: b
     }
 }
 
-/// A request id is known to the owner that coordinates. A client that asked another node can't be sure that its retry
-/// meets the same owner, and what was acknowledged in a batch would be written again by a restarted one.
+/// Whether a retry on this machine is deduplicated. Only the coordinating owner knows a request id, and a non-owner may
+/// forward a retry to a different owner. Batches are excluded, because a restarted owner would write their acknowledged
+/// items again.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
         Operation::Put { key, .. } | Operation::Delete { key } => {
             state.holds(machine.id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace))
         }
-        // Whoever is no owner hands it to the one that knows it.
+        // A non-owner forwards the operation to the owner that knows its request id.
         Operation::Apply { .. } => true,
         _ => false,
     }
 }
 
-/// The number in a value; zero, which nobody writes, where there is none.
+/// Decodes the number in a value. Returns 0, which no client writes, if the value is malformed.
 #[must_use]
 pub fn number(value: &[u8]) -> u64 {
     value.try_into().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// The numbers in a value that was made of several.
+/// Decodes the numbers in a merged value.
 pub fn numbers(value: &[u8]) -> impl Iterator<Item = u64> + '_ {
     value.chunks(8).map(number)
 }
 
-/// What an operation on a data type adds; `None`: it removes.
+/// The number that a data type operation adds, or `None` if the operation removes an element.
 fn added(operation: &[u8]) -> Option<u64> {
     match operation.split_first() {
         Some((b'-', rest)) if rest.len() == 8 => None,
@@ -382,7 +388,7 @@ fn added(operation: &[u8]) -> Option<u64> {
     }
 }
 
-/// What a request does to which key.
+/// Splits a request into its action on each key.
 #[must_use]
 pub fn parts(request: &Request) -> Vec<(&Key, Act)> {
     match &request.operation {
@@ -393,12 +399,12 @@ pub fn parts(request: &Request) -> Vec<(&Key, Act)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Act::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // Its keys are those of the run.
+        // These requests name no single keys. `lists::parts` finds the keys of a range read or scan.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
     }
 }
 
-/// The reply to each part of a request.
+/// Splits a reply into one reply for each part of the request.
 fn replies(request: &Request, reply: &Reply) -> Vec<Reply> {
     match reply {
         Ok(Answer::Batch { replies }) => replies.clone(),

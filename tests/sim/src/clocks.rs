@@ -1,5 +1,7 @@
-//! What frames say of clocks, and clocks that are hours or days ahead until they are set right: on one machine, on most
-//! of them, or on all, as where hardware clocks show local time and NTP comes later than the store.
+//! Simulates the clocks that frames carry, and wall clocks that are hours or days ahead until they are corrected.
+//!
+//! One, most or all machines can be ahead. In production this happens if hardware clocks show local time and NTP starts
+//! after the store.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -13,16 +15,16 @@ use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 
 const HOUR_MS: u64 = 3_600_000;
-/// How far ahead clocks may be. Nodes follow each other for a day.
+/// The offsets of clocks that are ahead. Nodes adopt each other's clocks up to one day ahead.
 const AHEAD_MS: [u64; 4] = [HOUR_MS, 2 * HOUR_MS, 14 * HOUR_MS, 400 * 24 * HOUR_MS];
 
-/// Runs in which clocks are set back by hours or days, percent.
+/// Share of runs in which clocks are set back by hours or days.
 const SET_BACK_PERCENT: u64 = 12;
-/// Runs in which all processes end at once, percent.
+/// Share of runs in which all processes restart at once.
 const RESTART_PERCENT: u64 = 8;
 
 impl Plan {
-    /// In some seeds clocks are far ahead for a while, or all processes are started again at once.
+    /// Enables clocks that are far ahead, or restarts of the whole cluster, in some seeds.
     pub(crate) fn set_back(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::SET_BACK);
         let (set_back, restart) = (dice.chance(SET_BACK_PERCENT), dice.chance(RESTART_PERCENT));
@@ -37,7 +39,7 @@ impl Plan {
 }
 
 impl Site {
-    /// What a frame of this node says that leaves when its wall clock shows `wall_ms`.
+    /// The clocks in a frame that `node` sends when its wall clock shows `wall_ms`.
     pub(crate) fn clocks(&self, node: &Node, wall_ms: u64) -> Clocks {
         let hybrid = node.clock().max(Hlc::from_ms(wall_ms));
         if self.plan.mutation == Some(Mutation::WallUntold) { hybrid.into() } else { Clocks { hybrid, wall_ms } }
@@ -45,15 +47,15 @@ impl Site {
 }
 
 impl World {
-    /// What a node takes a frame's clocks for.
+    /// The clocks of a frame as the receiver `by` sees them. Only a deliberate bug changes them.
     pub(crate) fn believed(&self, by: NodeId, clocks: Clocks) -> Clocks {
         let own = self.site.machine(by).now(self.site.now_us).wall_ms;
         let blind = self.site.plan.mutation == Some(Mutation::AnyClock);
         Clocks { wall_ms: if blind { own } else { clocks.wall_ms }, ..clocks }
     }
 
-    /// Some clocks are ahead, from `first` on. They are set back one after the other; in half of the cases while all
-    /// processes are off.
+    /// Sets the clocks of some machines ahead, starting with `first`, and schedules their corrections. In half of the
+    /// cases, all processes restart at the time of the corrections.
     pub(crate) fn set_ahead(&mut self, first: NodeId, lasts: u64, number: u64) {
         let machines = self.site.plan.machines();
         let count = [1, 1, machines / 2 + 1, machines][number as usize % 4];
@@ -72,7 +74,7 @@ impl World {
         }
     }
 
-    /// All processes end, and start again in any order.
+    /// Crashes all processes, which restart in random order.
     pub(crate) fn restart_all(&mut self, lasts: u64) {
         if self.site.phase != Phase::Safety {
             return;

@@ -1,4 +1,4 @@
-//! A disk in memory: what was not synced is gone after a power cut, and it fails when it is told to.
+//! A simulated disk in memory, with fault injection. A power cut discards all writes since the last fsync.
 
 use bytes::Bytes;
 use mks_logic::index::metadata::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
@@ -9,26 +9,26 @@ use mks_logic::replica::{Outlines, scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Room for a few outlines, so that keys evict each other.
+/// The metadata cache holds only six entries, so that keys evict each other.
 const OUTLINES_BYTES: usize = 6 * OUTLINE_BYTES;
 
-/// What is wrong with a disk.
+/// The fault that is injected into a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Trouble {
-    /// Nothing.
     #[default]
     None,
-    /// Every change fails with this error, and nothing of it is there.
+    /// Every write fails with this error and has no effect.
     Changes(StoreError),
-    /// Reads fail as well.
+    /// Writes and point reads fail with this error.
     Everything(StoreError),
-    /// The next fsync fails: nobody knows what is there (`true`: it is), and the store stops until it is opened again.
+    /// The next fsync fails, and the store stops until it is reopened. With `true`, the batch is applied despite the
+    /// error.
     Sync(bool),
 }
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-/// See the module's own words.
+/// A simulated disk, together with the metadata cache of the process that uses it.
 #[derive(Debug, Default)]
 pub struct Disk {
     platter: Mutex<Platter>,
@@ -37,24 +37,24 @@ pub struct Disk {
 #[derive(Debug, Default)]
 struct Platter {
     rows: [Rows; Table::ALL.len()],
-    /// What a power cut brings back: the synced value of everything that was changed since the last fsync.
+    /// The synced value of each key that changed since the last fsync. A power cut restores these values.
     unsynced: [BTreeMap<Bytes, Option<Bytes>>; Table::ALL.len()],
     trouble: Trouble,
-    /// The store stopped.
+    /// The store stopped after a failed fsync.
     stopped: bool,
-    /// A record whose bytes are not what was written: reads show this bit flipped until it is written again.
+    /// The key of a corrupt record, and the bit that reads return flipped until the record is overwritten.
     flipped: Option<(Bytes, u64)>,
-    /// All records that this ever happened to: what was held of them may be gone.
+    /// The keys of all records that were ever corrupt. The disk may have lost versions of these records.
     hurt: BTreeSet<Bytes>,
-    /// It says that it synced, and did not.
+    /// An fsync reports success but persists nothing.
     lies: bool,
-    /// What the process remembers. Gone with it.
+    /// The metadata cache, which a crash of the process discards.
     outlines: Option<OutlineTable>,
     fsyncs: u64,
 }
 
 impl Platter {
-    /// What a read of a record shows.
+    /// Returns a stored value as a read sees it, with a flipped bit if the record is corrupt.
     fn shown(&self, table: Table, key: &[u8], value: &Bytes) -> Bytes {
         match &self.flipped {
             Some((flipped, number)) if flipped[..] == *key && table == Table::Records && !value.is_empty() => {
@@ -103,29 +103,29 @@ impl Disk {
         self.platter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on this is wrong with it.
+    /// Replaces the active fault.
     pub fn trouble(&self, trouble: Trouble) {
         self.platter().trouble = trouble;
     }
 
-    /// Fsyncs so far.
+    /// The number of successful fsyncs.
     #[must_use]
     pub fn fsyncs(&self) -> u64 {
         self.platter().fsyncs
     }
 
-    /// True when an fsync failed and the process has to end.
+    /// Whether an fsync failed, so that the process must exit.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.platter().stopped
     }
 
-    /// It will say that it synced and not do it.
+    /// Makes every later fsync report success without persisting anything.
     pub fn lie(&self) {
         self.platter().lies = true;
     }
 
-    /// Flips a bit of one record, chosen by `number`. False when there is none.
+    /// Flips a bit of one record, both chosen by `number`. Returns false if the disk has no record.
     pub fn flip(&self, number: u64) -> bool {
         let mut platter = self.platter();
         let records = &platter.rows[Table::Records as usize];
@@ -135,41 +135,41 @@ impl Disk {
         platter.flipped.is_some()
     }
 
-    /// True while a record is not what was written.
+    /// Whether a stored record is corrupt.
     #[must_use]
     pub fn is_flipped(&self) -> bool {
         let platter = self.platter();
         platter.flipped.as_ref().is_some_and(|(key, _)| platter.rows[Table::Records as usize].contains_key(key))
     }
 
-    /// False while there is one, or one that was mended was not compared with the other owners yet.
+    /// Whether no record is corrupt, and anti-entropy has compared all restored records with the other owners.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         !self.is_flipped() && scrub::unsure(self).is_ok_and(|unsure| unsure.is_empty())
     }
 
-    /// Whether the record under this engine key ever was not what was written.
+    /// Whether the record with this engine key was ever corrupt.
     #[must_use]
     pub fn is_hurt(&self, key: &[u8]) -> bool {
         self.platter().hurt.contains(key)
     }
 
-    /// Nothing fails any more. What it damaged stays damaged.
+    /// Ends the active fault. Corrupt records stay corrupt.
     pub fn mend(&self) {
         self.platter().trouble = Trouble::None;
     }
 
-    /// Another process opens it: a store that stopped goes on at what the disk holds.
+    /// Reopens the store for a new process, which ends the stop after a failed fsync.
     pub fn open(&self) {
         self.platter().stopped = false;
     }
 
-    /// The process died: what it remembered is gone.
+    /// Discards the metadata cache, as a crash of the process does.
     pub fn forget(&self) {
         self.platter().outlines = None;
     }
 
-    /// What was not synced is gone. The memory of the process stays: see [`Disk::forget`].
+    /// Discards all unsynced writes. The metadata cache stays until [`Disk::drop_cache`] is called.
     pub fn lose_power(&self) {
         let mut platter = self.platter();
         for table in Table::ALL {
@@ -182,13 +182,13 @@ impl Disk {
         }
     }
 
-    /// The record under an engine key as it was written, also when the disk fails.
+    /// Returns the record with this engine key as it was written, ignoring injected faults.
     #[must_use]
     pub fn record(&self, key: &[u8]) -> Record {
         decoded(self.platter().rows[Table::Records as usize].get(key).cloned())
     }
 
-    /// The record that a power cut would leave.
+    /// Returns the record as it would be after a power cut.
     #[must_use]
     pub fn synced_record(&self, key: &[u8]) -> Record {
         let platter = self.platter();
@@ -196,25 +196,25 @@ impl Disk {
         decoded(synced.unwrap_or_else(|| platter.rows[Table::Records as usize].get(key).cloned()))
     }
 
-    /// The hints that it keeps, or that a power cut would leave.
+    /// Returns the stored hints. With `synced`, returns the hints that would exist after a power cut.
     #[must_use]
     pub fn hints(&self, synced: bool) -> Vec<HintId> {
         let platter = self.platter();
         let (rows, unsynced) = (&platter.rows[Table::Hints as usize], &platter.unsynced[Table::Hints as usize]);
         let lasts = |key: &&Bytes| !synced || !matches!(unsynced.get(*key), Some(None));
-        // Removed, but not for good.
+        // A power cut restores the hints whose deletion is not synced.
         let back = unsynced.iter().filter(|(_, before)| synced && before.is_some()).map(|(key, _)| key);
         rows.keys().filter(lasts).chain(back).filter_map(|key| HintId::from_engine_key(key)).collect()
     }
 
-    /// The digest that the process remembers of a record.
+    /// The digest of a record in the metadata cache.
     #[must_use]
     pub fn remembered(&self, key: &[u8]) -> Option<u64> {
         Outlines::get(self, key).map(|outline| outline.digest)
     }
 }
 
-/// What the logic wrote can be read; if not, the empty record makes some invariant speak.
+/// Decodes a stored record. An invalid record becomes an empty record, which an invariant then reports as lost data.
 fn decoded(bytes: Option<Bytes>) -> Record {
     Record::decode(&bytes.unwrap_or_default()).unwrap_or_default()
 }
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_power_cut_leaves_what_was_synced() {
+    fn a_power_cut_discards_unsynced_writes() {
         let disk = Disk::default();
         let get = |key: &str| Read::get(&disk, Table::Meta, key.as_bytes()).unwrap();
         disk.apply(put("a", "1"), Durability::Os).unwrap();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_fsync_nothing_works_until_the_process_is_another_one() {
+    fn a_failed_fsync_stops_the_store_until_it_is_reopened() {
         let disk = Disk::default();
         disk.trouble(Trouble::Sync(true));
         disk.apply(put("a", "1"), Durability::Os).unwrap();

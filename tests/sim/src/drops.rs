@@ -1,5 +1,7 @@
-//! A keyspace that an operator creates, drops and creates again beside that of the run. Clients write to it, also
-//! through nodes that have not heard that it is gone. The replies are no part of the history.
+//! Simulates an operator who repeatedly creates and drops a temporary keyspace.
+//!
+//! Clients write to that keyspace, also through nodes that have not applied the drop. The history does not record these
+//! writes.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -14,22 +16,23 @@ use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 
-/// Runs with such a keyspace, percent.
+/// Share of runs with a temporary keyspace.
 const DROPS_PERCENT: u64 = 12;
 pub(crate) const NAME: &str = "trial";
-/// Tickets of its clients begin here.
+/// The first ticket of the writes to the temporary keyspace.
 const TICKETS: u64 = 1 << 62;
-/// Keys that they write to, and writes at the same time.
+/// The number of keys in the temporary keyspace.
 const KEYS: u64 = 12;
+/// The number of concurrent writes in each round.
 const WRITES: u64 = 5;
 
-/// Whether a client of that keyspace has this ticket.
+/// Whether a ticket belongs to a write to the temporary keyspace.
 pub(crate) const fn is_trial(ticket: Ticket) -> bool {
     ticket.0 >= TICKETS
 }
 
 impl Plan {
-    /// In some seeds there is such a keyspace. All else is as it is without that.
+    /// Enables the temporary keyspace in some seeds.
     pub(crate) fn drops(mut self) -> Self {
         if Dice::new(self.seed, part::DROPS).chance(DROPS_PERCENT) {
             self.faults = self.faults.with(Fault::Drop);
@@ -39,11 +42,11 @@ impl Plan {
 }
 
 impl World {
-    /// The operator creates the keyspace, or drops it and creates it again. Clients write to it.
+    /// Creates the temporary keyspace, or sometimes drops and recreates it. Then sends writes to the keyspace.
     pub(crate) fn trial(&mut self, number: u64) {
         let state = &self.site.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // The latest id is that of a keyspace of the run, as long as there was no other one.
+        // Until the first temporary keyspace is created, the latest id belongs to a keyspace of the workload.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.trial_entry());
@@ -65,7 +68,8 @@ impl World {
         }
     }
 
-    /// Drops the keyspace and asks for its name again, often while one node hears nothing of the epoch log.
+    /// Drops the temporary keyspace and recreates it with the same name. In half of the cases, one node lags behind the
+    /// epoch log.
     fn replace_trial(&mut self, number: u64) {
         let plan = &self.site.plan;
         let (deaf, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.site.now_us + 3 * plan.every_us);
@@ -96,7 +100,7 @@ impl World {
         Entry::CreateKeyspace { keyspace }
     }
 
-    /// A deliberate bug: the log hears that all members have applied a drop, whether they have or not.
+    /// For [`Mutation::NameFreedEarly`]: reports that all members have applied a drop, whether they have or not.
     pub(crate) fn free_name_early(&mut self) {
         let held = self.site.log.state.held_names.get(NAME);
         let Some(held) = held.filter(|_| self.site.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {

@@ -1,16 +1,15 @@
-//! What can go wrong: a fault is one variant here, its rate is the plan's, and what it does is one arm in `trouble`.
+//! The classes of injected faults. The plan sets their rate, and the module `inject` implements them.
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $fault:ident, $name:literal;)*) => {
-        /// A class of faults. Each seed has some of them.
+        /// A class of faults. Each seed enables some of the classes.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Fault { $($(#[$doc])* $fault,)* }
 
         impl Fault {
-            /// All classes.
             pub const ALL: &'static [Self] = &[$(Self::$fault,)*];
 
-            /// As people write it.
+            /// The name on the command line and in traces.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$fault => $name,)* }
@@ -20,69 +19,69 @@ macro_rules! faults {
 }
 
 faults! {
-    /// A stream breaks; what is on its way is lost.
+    /// A stream breaks, and its frames in flight are lost.
     Break, "break";
-    /// Two nodes do not hear each other for a while.
+    /// The link between two nodes is cut in both directions for a while.
     Cut, "cut";
-    /// One does not hear the other, who does hear the first.
+    /// The link between two nodes is cut in one direction for a while.
     OneWay, "one-way";
-    /// One node hears nobody and is heard by nobody.
+    /// All links from and to one node are cut for a while.
     Isolate, "isolate";
-    /// Links stop one after the other, and come back in another order.
+    /// Links are cut one after another, and restored in a different order.
     Swizzle, "swizzle";
     /// A link is slow for a while.
     SlowLink, "slow-link";
-    /// Datagrams get lost, come twice, overtake each other. A rate, not an event.
+    /// Datagrams are lost, duplicated and reordered. Active for the whole run.
     Datagrams, "datagrams";
-    /// A process ends; its disk keeps what it was given.
+    /// A process crashes. Its disk keeps all writes, including the unsynced writes.
     Kill, "kill";
-    /// A machine loses power, and its disk what was not synced.
+    /// A machine loses power, and its disk loses the unsynced writes.
     PowerCut, "power-cut";
     /// All machines lose power at once.
     Blackout, "blackout";
-    /// A process does not run for a while.
+    /// A process is suspended for a while.
     Pause, "pause";
-    /// A disk has no room for a while.
+    /// A disk has no free space for a while.
     DiskFull, "disk-full";
-    /// A disk fails to read and write for a while.
+    /// A disk fails writes, or reads and writes, for a while.
     DiskError, "disk-error";
-    /// A disk takes long for a while.
+    /// A disk is slow for a while.
     DiskSlow, "disk-slow";
-    /// An fsync fails: the process ends, and nobody knows what the disk holds.
+    /// An fsync fails and the process exits. The batch may or may not be on the disk.
     DiskSync, "disk-sync";
-    /// One bit of one record is not what was written.
+    /// Silent corruption: one bit of one record flips.
     BitFlip, "bit-flip";
-    /// Clocks are off. A rate, not an event.
+    /// Wall clocks have an offset. Active for the whole run.
     Skew, "skew";
-    /// Clocks run fast or slow. A rate, not an event.
+    /// Clocks run fast or slow. Active for the whole run.
     Drift, "drift";
-    /// A clock jumps.
+    /// A wall clock jumps forward or back.
     Jump, "jump";
-    /// A node does not hear of the epoch log for a while.
+    /// A node receives no entries of the epoch log for a while.
     LogLag, "log-lag";
     /// The epoch advances.
     Epoch, "epoch";
-    /// A resolver traps, runs out of its budget or answers nonsense for a while.
+    /// A node's resolver traps, exceeds its budget or returns invalid results for a while.
     Resolver, "resolver";
-    /// Nodes join, leave, are declared dead and replaced, get other weights and zones.
+    /// Nodes join, leave, are declared dead, are replaced, or change their weight or zone.
     Members, "members";
-    /// The epoch log has no majority for a while: entries wait.
+    /// The epoch log has no majority for a while, so proposals wait.
     LogStall, "log-stall";
-    /// A machine is off for days: nothing happens anywhere meanwhile, but for all clocks.
+    /// A machine is off for days. The simulator skips these days on all clocks.
     Away, "away";
-    /// The code of the keyspace is in quarantine for a while.
+    /// The keyspace's plugin is quarantined for a while.
     Quarantine, "quarantine";
-    /// Streams break at writes, and what was on its way comes all the same, much later. A rate, not an event.
+    /// Streams break during writes, and the writes in flight still arrive much later. Active for the whole run.
     Late, "late";
-    /// The keyspace gets another number of copies.
+    /// The replication factor or the quorums of a keyspace change.
     Copies, "copies";
-    /// The keyspace gets another version of its code, which does the same under another name.
+    /// The keyspace switches to another version of its plugin, with equal behaviour and a different hash.
     Upgrade, "upgrade";
-    /// Machines begin with an older release, and get the new one by a restart, one after the other.
+    /// A rolling upgrade: machines start with an older release, and restart one by one with the new release.
     Releases, "releases";
-    /// Clocks of some machines, or of all, are hours or days ahead for a while, and are set back.
+    /// The clocks of some or all machines are hours or days ahead for a while, and are then set back.
     SetBack, "set-back";
-    /// All processes end at once, and start again in any order.
+    /// All processes crash at once, and restart in random order.
     Restart, "restart";
     /// An operator creates and drops another keyspace.
     Drop, "drop";
@@ -91,7 +90,8 @@ faults! {
 }
 
 impl Fault {
-    /// Classes that came after the first seeds were kept: [`crate::plan`] never draws them among the first ones.
+    /// Classes that are newer than the first regression seeds. [`crate::plan`] skips them where an extra random number
+    /// would change the plans of those seeds.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,
@@ -104,7 +104,7 @@ impl Fault {
         Self::Access,
     ];
 
-    /// Those that have dice of their own: all else of a seed is as it was before there were any.
+    /// Whether the plan enables this class with a separate generator, which leaves the rest of a seed's plan unchanged.
     #[must_use]
     pub const fn is_apart(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)
@@ -113,30 +113,26 @@ impl Fault {
     }
 }
 
-/// Some classes.
+/// A bit set of fault classes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FaultSet(u64);
 
 impl FaultSet {
-    /// With this one.
     #[must_use]
     pub fn with(self, fault: Fault) -> Self {
         Self(self.0 | 1 << fault as u32)
     }
 
-    /// Without those.
     #[must_use]
     pub fn without(self, others: Self) -> Self {
         Self(self.0 & !others.0)
     }
 
-    /// Whether it is among them.
     #[must_use]
     pub fn has(self, fault: Fault) -> bool {
         self.0 & 1 << fault as u32 != 0
     }
 
-    /// Each of them.
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL.iter().copied().filter(move |fault| self.has(*fault))
     }

@@ -1,48 +1,49 @@
-//! What clients did and saw. Values are unique, so a read names the write that it saw.
+//! The history of client operations, which the invariants check. Written values are unique, so a read identifies the
+//! write that it observed.
 
 use std::collections::BTreeSet;
 
-/// Microseconds of the simulation's true time.
+/// Simulated true time, in microseconds.
 pub type At = u64;
 
-/// What a client did to one key.
+/// A client's operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Act {
-    /// Wrote this value, or deleted (`None`).
+    /// A write of this value, or a delete (`None`).
     Write(Option<u64>),
-    /// Read these: a single one, unless siblings were shown that no resolver settled, or that it keeps.
+    /// A read that returned these values. There are several if the keyspace keeps siblings or its resolver failed.
     Read(Vec<Option<u64>>),
 }
 
-/// One act with its time.
+/// One operation in the history, with its start and end time.
 #[derive(Clone, Debug, Hash)]
 pub struct Event {
-    /// Position in the run's keys.
+    /// Index into the keys of the run.
     pub key: usize,
-    /// What.
     pub act: Act,
-    /// When the client asked first.
+    /// When the client sent the first attempt.
     pub began: At,
-    /// When it had a good answer that counts; `None`: never, so that a write may take effect at any time, or never.
+    /// When the client received a success that it can rely on. A write with `None` may take effect at any later time,
+    /// or never.
     pub ended: Option<At>,
-    /// Of a write in a causal keyspace: values that its writer had seen, and whose place it takes.
+    /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub saw: Saw,
 }
 
-/// Values that somebody has seen.
+/// The values that a client has seen.
 pub type Saw = BTreeSet<u64>;
 
-/// Everything that clients did.
+/// All operations of the clients in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In the order in which they began.
+    /// Ordered by start time.
     pub events: Vec<Event>,
-    /// Key and value of every put that was asked.
+    /// The key index and value of every put that was sent.
     pub asked: BTreeSet<(usize, u64)>,
 }
 
 impl History {
-    /// Something begins; returns its position.
+    /// Records the start of an operation, and returns its index in `events`.
     pub fn begin(&mut self, key: usize, act: Act, began: At, saw: Saw) -> usize {
         if let Act::Write(Some(value)) = act {
             self.asked.insert((key, value));

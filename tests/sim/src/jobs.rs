@@ -1,4 +1,4 @@
-//! Runs the disk jobs of simulated nodes, with random delays and the deliberate bugs that concern them.
+//! Runs the disk jobs of simulated nodes, with random delays and the deliberate bugs that affect these jobs.
 
 use crate::mutation::Mutation;
 use crate::plan::MS;
@@ -42,7 +42,7 @@ impl World {
         self.local(id, delay_us, Local::Input(Box::new(Input::Done(done))));
     }
 
-    /// Reports a finished job after a random delay. The process then ends if its store has stopped.
+    /// Reports a finished job after a random delay. The process then exits if its store has stopped.
     pub(crate) fn end_job(&mut self, id: NodeId, done: Done) {
         let delay = self.dice.between(20, MS) * self.machine(id).slow;
         self.report_done(id, delay, done);
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// A check and a mend lie between two commits, as commits happen in one moment.
+    /// Runs a scrub job. Simulated commits are atomic, so the job never overlaps a commit.
     fn scrub(&mut self, id: NodeId, job: ScrubJob) {
         let outcome = match (self.site.plan.mutation, &job.work) {
             (Some(Mutation::NoScrub), ScrubWork::Look { .. }) => ScrubOutcome::Looked(Looked::default()),
@@ -161,13 +161,12 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Where deletes are the point, or several keyspaces lose copies, disks often take their time to remove what their
-    /// node does not own any more.
+    /// Runs a move job. In runs with tombstone GC or two keyspaces, the deletion of a moved partition is often delayed.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.site.plan.workload == Kind::Graves || self.site.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.site.phase == Phase::Safety && self.dice.chance(70) {
-            // Who says too early that it is done is found out while it is not.
+            // A longer delay gives the invariants time to catch a node that reports the deletion too early.
             let longer = if self.site.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.dice.between(0, longer * self.site.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));
@@ -175,7 +174,7 @@ impl World {
         self.moves(id, job);
     }
 
-    /// It lies between two commits, as commits happen in one moment.
+    /// Runs a move job immediately. Simulated commits are atomic, so the job never overlaps a commit.
     pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
         let keeps = self.site.plan.mutation == Some(Mutation::NothingDropped);
         let outcome = match job.work {

@@ -1,11 +1,16 @@
-//! A whole cluster of real nodes (`mks-logic`) on one thread and from one seed, with doubles of everything around them:
-//! network, disks, clocks, resolvers and the epoch log. Every seed draws its own cluster, faults and load.
+//! Deterministic simulation testing: runs a cluster of real nodes (`mks-logic`) on one thread, from one seed.
 //!
-//! A run has phases: load under faults (safety), healing, and a bounded time in which everything must work (liveness).
-//! What must hold is in [`invariants`], one file each; what clients do is in [`workloads`]; what goes wrong is a
-//! variant of [`fault::Fault`]; what must be caught is a variant of [`mutation::Mutation`].
+//! The network, disks, clocks, plugins and the epoch log are simulated. The seed selects the cluster, the faults and
+//! the workload. The simulator uses no real clock, thread, socket or disk, and leaves all decisions about data to the
+//! nodes.
 //!
-//! **What is absent:** a real clock, thread, socket or disk, and any decision about data.
+//! A run has three phases: load under faults (safety), recovery, and a bounded time in which all requests must succeed
+//! (liveness).
+//!
+//! - [`invariants`] has the oracles, one in each file.
+//! - [`workloads`] generates the requests of clients.
+//! - [`fault::Fault`] lists the injected faults.
+//! - [`mutation::Mutation`] lists the deliberate bugs that the invariants must catch.
 
 mod access;
 pub mod jobs;

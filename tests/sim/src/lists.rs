@@ -1,5 +1,7 @@
-//! Clients that ask for pages of keys beside single ones. Each key that a page covers is a read of that key: shown, or
-//! absent. So what holds for gets holds for pages, and nothing may be left out or shown twice.
+//! Adds range reads and scans to a workload.
+//!
+//! The history records a page as one read of each key that the page covers, present or absent. All invariants about
+//! gets therefore also check pages.
 
 use crate::clients::Asked;
 use crate::dice::Dice;
@@ -24,16 +26,15 @@ use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::page::{Listing, Page, PageAsk, Show, Span};
 use mks_logic::replica;
 
-/// Runs with such clients, percent.
+/// Share of runs with range reads and scans.
 const LISTS_PERCENT: u64 = 12;
-/// Reads that ask for a page there, percent.
+/// Share of reads that request a page, in runs with range reads and scans.
 const PAGES_PERCENT: u64 = 60;
-/// Sort keys of one partition key there.
+/// The number of sort keys for each partition key, in runs with range reads and scans.
 const SORT_KEYS: u64 = 5;
 
 impl Plan {
-    /// In some seeds there are such clients, and several sort keys under each partition key. All else is as it is
-    /// without that.
+    /// Enables range reads and scans in some seeds, with several sort keys for each partition key.
     pub(crate) fn lists(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::LISTS);
         let fits = !self.once && !self.neighbour && self.workload != Kind::Graves;
@@ -47,13 +48,13 @@ impl Plan {
     }
 }
 
-/// The keys of such a run.
+/// The key with index `i` in a run with range reads and scans.
 pub(crate) fn key(i: u64) -> Key {
     let (partition_key, sort_key) = (format!("list {}", i / SORT_KEYS), format!("{}", i % SORT_KEYS));
     Key { keyspace: KEYSPACE, partition_key: partition_key.into(), sort_key: sort_key.into() }
 }
 
-/// What a client asks for in the place of a single key, if it does.
+/// Draws a range read or scan that replaces the read of `key`. Returns `None` if the read stays a get.
 pub(crate) fn invent(dice: &mut Dice, key: &Key) -> Option<Listing> {
     if !dice.chance(PAGES_PERCENT) {
         return None;
@@ -70,13 +71,13 @@ pub(crate) fn invent(dice: &mut Dice, key: &Key) -> Option<Listing> {
     Some(Listing { span, show: Show::Values, limit, scans })
 }
 
-/// The keys that a page may show: each is read.
+/// Returns one read action for each key in the requested range.
 pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Act)> {
     let within = |(_, key): &(usize, &Key)| listing.span.holds(&key.engine_key(PARTITION_BITS));
     keys.iter().enumerate().filter(within).map(|(at, _)| (at, Act::Read(Vec::new()))).collect()
 }
 
-/// What a page says of each key that it covers, by the position of the read in the history.
+/// Splits a page into one reply for each key that it covers, with the index of that read in the history.
 pub(crate) fn answers(asked: &Asked, listing: &Listing, reply: &Reply, site: &Site) -> Vec<(usize, Reply)> {
     let Ok(Answer::Listed { found, rest, .. }) = reply else {
         return asked.events.iter().map(|at| (*at, reply.clone())).collect();
@@ -93,7 +94,7 @@ pub(crate) fn answers(asked: &Asked, listing: &Listing, reply: &Reply, site: &Si
         let answer = if site.plan.workload.is_typed() {
             Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()) }
         } else {
-            // A page has no context of absent keys: their next write begins with a get.
+            // A page has no context for absent keys, so the next write of such a key needs a get first.
             let context = shown.filter(|_| causal).and_then(|found| found.context.clone());
             Answer::Found { versions, context, latest: Hlc::ZERO }
         };
@@ -121,7 +122,7 @@ impl World {
         self.report_done(id, delay, done);
     }
 
-    /// What deliberate bugs make of a page.
+    /// Applies the deliberate bugs that change a page.
     fn twist_page(&self, ask: &PageAsk, page: &mut Page) {
         match self.site.plan.mutation {
             Some(Mutation::RangeShort) => page.stop = None,
@@ -140,7 +141,8 @@ impl World {
         }
     }
 
-    /// Messages that a node of an earlier release can't read, or that a deliberate bug answers. True: that is all.
+    /// Drops messages that an older release cannot decode, and answers scans for [`Mutation::ScanOldOwner`]. Returns
+    /// true if the message must not be delivered.
     pub(crate) fn answers_page(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
             Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),
@@ -154,7 +156,7 @@ impl World {
             return false;
         };
         let Operation::List(listing) = &request.operation else { return false };
-        // The node that asks for it reads its own disk instead: it may have been an owner before.
+        // The forwarding node reads its own disk instead, which may have data from when the node was an owner.
         let machine = self.site.machine(from);
         let policy = machine.state.keyspaces[&listing.span.keyspace].policy();
         let mut op = ListOp::new(listing.clone(), vec![from], (1, Spread::default()), policy).within(1 << 20, 1_000);

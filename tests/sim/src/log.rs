@@ -1,4 +1,5 @@
-//! The epoch log as Raft promises it: the same entries in the same order on every node, after any delay.
+//! A model of the epoch log with Raft's guarantee: every node receives the same entries in the same order, after any
+//! delay.
 
 use crate::fault::Fault;
 use crate::mutation::Mutation;
@@ -15,42 +16,40 @@ use mks_logic::port::{ResolverHash, Role};
 use mks_logic::protocol::event::Input;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Few partitions, so that a handful of keys shares some of them.
+/// Few partitions, so that even a few keys share partitions.
 pub const PARTITION_BITS: u8 = 4;
-/// The keyspace of every run.
+/// The keyspace that the workload uses.
 pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
 
-/// Its name.
 const KEYSPACE_NAME: &str = "sim";
-/// A second one with the same settings, in runs that have it.
+/// The second keyspace of some runs, which starts with the settings of [`KEYSPACE`].
 pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
-/// Versions of its code, where that is uploaded.
+/// The versions of the keyspace's plugin, in runs that upload the plugin.
 const FIRST_VERSION: &str = "1";
 const NEXT_VERSION: &str = "2";
 
-/// All entries since the cluster was formed.
+/// The epoch log since the start of the run.
 #[derive(Debug, Default)]
 pub struct Log {
-    /// In order.
     pub entries: Vec<Entry>,
-    /// What they amount to.
+    /// The cluster state after the last entry.
     pub state: Arc<State>,
-    /// What it was after each of them.
+    /// The cluster state after each entry.
     pub states: Vec<Arc<State>>,
-    /// There is no majority before then.
+    /// The log has no majority until this time.
     pub stalled_until: u64,
-    /// The leader is about to propose what is due.
+    /// The leader's next proposal is already scheduled.
     pub leads: bool,
 }
 
 impl Log {
-    /// The code of the run's keyspace.
+    /// The hash of the plugin of [`KEYSPACE`].
     #[must_use]
     pub fn code(&self) -> ResolverHash {
         self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NOBODY, |keyspace| keyspace.resolver_hash)
     }
 
-    /// The entry by which the run's keyspace gets the other version of its code.
+    /// Returns the entry that switches [`KEYSPACE`] to the other version of its plugin.
     #[must_use]
     pub fn upgrade(&self) -> Entry {
         let mut keyspace = self.state.keyspaces[&KEYSPACE].clone();
@@ -63,7 +62,7 @@ impl Log {
     }
 }
 
-/// The entry by which a process joins or comes back.
+/// Returns the entry with which a process joins or rejoins the cluster.
 #[must_use]
 pub fn open(node: NodeId, opening: u128) -> Entry {
     let at = |port: u64| format!("node-{}.test:{port}", node.0);
@@ -79,19 +78,19 @@ pub fn open(node: NodeId, opening: u128) -> Entry {
     }
 }
 
-/// The entry by which the rival shadows the keyspace of the run, or does so no more.
+/// Returns the entry that starts or stops the shadow plugin on [`KEYSPACE`].
 #[must_use]
 pub fn shadow(on: bool) -> Entry {
     Entry::ShadowPlugin { plugin: RIVAL_CODE, keyspace: KEYSPACE_NAME.into(), on }
 }
 
-/// Formed clusters by their number of nodes: solving a ring takes longer than many a run.
+/// Caches formed clusters by their number of nodes, because solving a ring takes longer than many runs do.
 static FORMED: Mutex<[Option<State>; 8]> = Mutex::new([const { None }; 8]);
 
-/// What the log says when a cluster of so many nodes is formed.
+/// Returns the state of a newly formed cluster with `nodes` members.
 ///
 /// # Panics
-/// When there can be no such cluster.
+/// If such a cluster cannot be formed.
 #[must_use]
 pub fn form(nodes: u64) -> State {
     let mut state = State::default();
@@ -107,7 +106,7 @@ pub fn form(nodes: u64) -> State {
     state
 }
 
-/// The state in which a run begins: all nodes have joined, and there is a keyspace as the plan wants it.
+/// Returns the initial state of a run: all nodes have joined, and the planned keyspaces exist.
 #[must_use]
 pub fn begin(plan: &Plan) -> Arc<State> {
     let mut formed = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -141,7 +140,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
             let install = Entry::InstallPlugin { plugin, node, name, version, bytes, role };
             let holds = (2..=plan.nodes).map(|node| Entry::HoldPlugin { plugin, node: NodeId(node) });
             for entry in std::iter::once(install).chain(holds) {
-                state.apply(&entry).map(drop).expect("all members have the code");
+                state.apply(&entry).map(drop).expect("all members have the plugin");
             }
         }
     }
@@ -162,7 +161,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
         state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
     }
-    // Not every keyspace takes one.
+    // Some keyspaces reject a shadow plugin, so ignore the error.
     let _ = state.apply(&shadow(true));
     if !plan.faults.has(Fault::Releases) {
         let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
@@ -171,7 +170,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     Arc::new(state)
 }
 
-/// Which step of which change it is.
+/// Identifies the current membership change and its phase.
 fn step(state: &State) -> (u64, bool, bool) {
     let closing = state.change.as_ref().is_some_and(|change| change.closing.is_some());
     (state.changes, state.change.is_some(), closing)
@@ -183,8 +182,8 @@ impl World {
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
-    /// A change has come to its next step, or a partition to its own: in many runs some nodes, owners and coordinators
-    /// alike, hear of it late.
+    /// Often delays the epoch log for a random set of nodes, both owners and coordinators. Called when a membership
+    /// change or the move of a partition enters its next phase.
     fn deafen(&mut self) {
         if self.site.phase != Phase::Safety {
             return;
@@ -202,7 +201,7 @@ impl World {
         }
     }
 
-    /// The leader does what is due, a while after it has become so.
+    /// Schedules the leader's next proposal after a random delay, if an entry is due.
     fn lead(&mut self) {
         let state = &self.site.log.state;
         if !self.site.log.leads && state.has_due() {
@@ -228,7 +227,7 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // A process that waited for a majority in vain, and died, does not ask any more.
+        // Drop the proposal of a process that crashed while the log had no majority.
         if let (true, Entry::Open { node, opening, .. }) = (self.site.log.stalled_until > 0, &entry)
             && self.machine(*node).opening != *opening
         {
@@ -243,7 +242,7 @@ impl World {
         let wish = if let Entry::Change { wish, .. } = &entry { Some(wish) } else { None };
         if let Some(Wish::Leave { node, dead: true } | Wish::Replace { gone: node, .. }) = wish {
             self.site.buried &= accepted;
-            // Some are declared dead that are not.
+            // 30 % of the nodes that are declared dead keep running.
             if accepted && self.site.plan.away_us == 0 && self.node_dice.chance(70) {
                 self.retire(*node);
             }
@@ -269,7 +268,7 @@ impl World {
         }
     }
 
-    /// A node hears of the epoch log up to some entry.
+    /// Applies the entries of the epoch log before the index `upto` on a node.
     pub(crate) fn deliver(&mut self, id: NodeId, upto: usize) {
         let (now_us, mutation) = (self.site.now_us, self.site.plan.mutation);
         let machine = self.machine(id);
@@ -289,11 +288,12 @@ impl World {
             let fsyncs = machine.disk.fsyncs();
             machine.unsynced.retain(|(then, ..)| *then == fsyncs);
             machine.unsynced.push((fsyncs, Arc::clone(&machine.state), machine.applied));
-            // To apply is a pure function: that one node does it by itself, and is compared with the log, says enough.
+            // Applying an entry is a pure function. Only node 1 computes it, and an invariant compares the result with
+            // the shared state.
             if id != NodeId(1) {
                 machine.state = then;
             } else if !gap {
-                // A refused entry changes nothing, on every node.
+                // A rejected entry changes nothing on any node.
                 let _ = Arc::make_mut(&mut machine.state).apply(&entry);
             }
             machine.applied = at + 1;
@@ -301,6 +301,7 @@ impl World {
         }
     }
 
+    /// Passes a machine's latest cluster state to its node. Stops the process if it is fenced or removed.
     pub(crate) fn learn(&mut self, id: NodeId) {
         self.learn_rights(id);
         self.check(|invariant, site| invariant.learned(site, id));
@@ -321,7 +322,7 @@ impl World {
         let machine = self.site.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // The word of a process before it came late. It ends, and is started again.
+            // The `Open` entry of an earlier process was committed late and fenced this process, which must restart.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

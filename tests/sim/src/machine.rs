@@ -1,4 +1,4 @@
-//! One process with its disk and its clock.
+//! A simulated machine with its process, disk and clocks. Also crashes and restarts the process.
 
 use crate::disk::Disk;
 use crate::log;
@@ -18,72 +18,70 @@ use mks_logic::protocol::job::WriteJob;
 use mks_logic::replica::{Ports, scrub};
 use std::sync::Arc;
 
-/// Unix time at the start of every run, milliseconds.
+/// Unix time at the start of every run.
 pub const BIRTH_MS: u64 = 1_800_000_000_000;
 
-/// See the module's own words.
 #[derive(Debug)]
 pub struct Machine {
-    /// Who it is.
     pub id: NodeId,
-    /// `None` while it is dead.
+    /// `None` while the process is not running.
     pub node: Option<Node>,
-    /// It was never switched on, or is off for good.
+    /// The machine is an unused spare, or is switched off permanently.
     pub gone: bool,
-    /// The name of the process.
+    /// Identifies the current process. Each start draws a new boot id.
     pub opening: u128,
-    /// The highest level that its release supports.
+    /// The highest feature level that the machine's release supports.
     pub level: u32,
-    /// The users and rights that its process enforces.
+    /// The users and rights that the process enforces.
     pub enforced: Access,
-    /// Its disk.
     pub disk: Disk,
-    /// The sums over its records, as the process holds them.
+    /// The anti-entropy digests in the memory of the process.
     pub sums: Sums,
-    /// What the disk says of itself, for the process that starts next.
+    /// Restored records that anti-entropy has not compared yet. They are read from the disk and passed to the next
+    /// process.
     pub unsure: Vec<Key>,
-    /// The names that the process gave to writes.
     pub mints: Mints,
-    /// Its resolver.
+    /// The resolvers and data types of the node.
     pub rules: Rules,
-    /// What the epoch log says here, and how many entries that is.
+    /// The cluster state that this machine has applied.
     pub state: Arc<State>,
-    /// See [`Machine::state`].
+    /// The number of entries of the epoch log that `state` contains.
     pub applied: usize,
-    /// What it was before, with the number of fsyncs when it became something else: the next fsync makes that last.
+    /// Earlier values of `state` and `applied`, each with the disk's fsync count when it was replaced. A power cut
+    /// rolls back to the oldest value that was replaced since the last fsync.
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
-    /// It does not hear of the epoch log before then.
+    /// The machine receives no entries of the epoch log before this time.
     pub deaf_until: u64,
-    /// Writes that the disk has not begun.
+    /// Writes that wait for the next group commit.
     pub waiting: Vec<WriteJob>,
-    /// Operations on data types that its disk was asked for, for a deliberate bug.
+    /// The data type operations that were submitted to the disk. Only [`Mutation::ApplyAgain`] uses them.
     pub done: Vec<Bytes>,
-    /// The closing up to which its disk has removed tombstones, for a deliberate bug.
+    /// The epoch up to which [`Mutation::PurgeEarly`] has purged tombstones.
     pub early: Epoch,
-    /// The disk has a commit under way.
+    /// A group commit is scheduled.
     pub committing: bool,
-    /// It is about to die: nothing of it gets out any more.
+    /// The process is about to crash, and sends no more frames.
     pub dying: bool,
-    /// How many times longer the disk takes.
+    /// The factor by which the disk is slower than normal.
     pub slow: u64,
-    /// It does not run before then.
+    /// The process is suspended until this time.
     pub paused_until: u64,
-    /// How far its wall clock is off, milliseconds.
+    /// The offset of the wall clock.
     pub skew_ms: i64,
-    /// How far its wall clock is ahead besides, until it is set right, milliseconds.
+    /// An additional large offset of the wall clock, until the clock is corrected.
     pub ahead_ms: u64,
-    /// It was ahead in this run. Others may not have heard that it is right again.
+    /// The wall clock has been far ahead in this run. Other nodes may not have noticed the correction.
     pub was_ahead: bool,
-    /// How much faster its clocks run, millionths.
+    /// How much faster than true time the clocks run, in parts per million.
     pub drift: i64,
-    /// That part of the time in which nothing happened, microseconds.
+    /// The time that the simulator skipped. Drift does not apply to this time.
     pub leaped_us: u64,
-    /// When its node wants a tick; `u64::MAX`: never.
+    /// The true time of the node's next tick; `u64::MAX` if the node needs no tick.
     pub wake_us: u64,
 }
 
 impl Machine {
-    /// A machine that is off.
+    /// Creates a machine whose process is not running.
     #[must_use]
     pub fn new(id: NodeId, state: Arc<State>, applied: usize) -> Self {
         Self {
@@ -118,7 +116,7 @@ impl Machine {
         }
     }
 
-    /// What its clocks say. Monotonic clocks of different nodes have nothing to do with each other.
+    /// The machine's clocks at a true time. The monotonic clocks of different machines have different origins.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
         let ran_us = true_us.saturating_sub(self.leaped_us);
@@ -127,7 +125,7 @@ impl Machine {
         Now { mono_us: self.zero() + own_us, wall_ms }
     }
 
-    /// The first moment at which its monotonic clock says so.
+    /// The earliest true time at which the machine's monotonic clock reaches `mono_us`.
     #[must_use]
     pub fn when(&self, mono_us: u64) -> u64 {
         let own_us = mono_us.saturating_sub(self.zero()).saturating_sub(self.leaped_us);
@@ -143,7 +141,7 @@ impl Machine {
         self.id.0 * 1_000_000_007
     }
 
-    /// What its node works with as an owner.
+    /// The store, caches and plugins that the node uses as a replica.
     #[must_use]
     pub fn ports(&self) -> Ports<'_> {
         let partition_bits = self.state.partition_bits;
@@ -160,7 +158,8 @@ impl Machine {
 }
 
 impl World {
-    /// A process ends, and comes back a while later.
+    /// Crashes a process, and restarts it after `lasts` microseconds. With `power`, the disk also loses its unsynced
+    /// writes.
     pub(crate) fn crash(&mut self, id: NodeId, power: bool, lasts: u64) {
         self.note(|| format!("{id} dies{}", if power { " without power" } else { "" }));
         let remembers = self.site.plan.mutation == Some(Mutation::StaleOutline);
@@ -176,7 +175,7 @@ impl World {
         if power {
             machine.disk.lose_power();
             let fsyncs = machine.disk.fsyncs();
-            // It comes back with the log as it was when it last synced anything.
+            // The applied state of the epoch log rolls back to the last fsync.
             if let Some((_, state, applied)) = machine.unsynced.iter().find(|(at, ..)| *at == fsyncs) {
                 (machine.state, machine.applied) = (Arc::clone(state), *applied);
             }
@@ -199,7 +198,7 @@ impl World {
         self.schedule(lasts, Event::Start { node: id });
     }
 
-    /// A process ends for good: its node left the cluster, or its machine is lost.
+    /// Stops a process permanently, because its node left the cluster or its machine is lost.
     pub(crate) fn retire(&mut self, id: NodeId) {
         self.note(|| format!("{id} is gone"));
         self.machine(id).gone = true;
@@ -211,22 +210,23 @@ impl World {
             return;
         }
         if !self.open_sums(id) {
-            // A process that can't read its disk ends, and is started again.
+            // A process that cannot read its disk exits and is restarted.
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // Random, as the logic asks for: it counts its tags from there, and answers to the process before still come.
+        // The boot id must be random: the node derives its message tags from it, and replies to the previous process
+        // may still arrive.
         let opening = u128::from(self.node_dice.draw()) << 64 | u128::from(self.node_dice.draw());
         self.machine(id).opening = opening;
         self.open(id);
-        // It starts from the log that it has, hears the rest, and is granted its incarnation.
+        // The node starts from its stored state, receives the remaining entries, and is then granted an incarnation.
         let upto = self.site.log.entries.len();
         let delay = self.node_dice.between(100, self.site.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
         self.propose(log::open(id, opening));
     }
 
-    /// False when the disk can't read or write.
+    /// Loads the digests and the unverified records from the disk. Returns false if the disk fails.
     pub(crate) fn open_sums(&mut self, id: NodeId) -> bool {
         let keyspaces = self.site.copies_known(&self.site.machine(id).state);
         let machine = self.machine(id);

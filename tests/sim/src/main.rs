@@ -1,4 +1,4 @@
-//! `mks-sim`: many seeds, or one of them closely. `./dev sim` builds and runs it.
+//! The command `mks-sim`: runs many seeds, or traces one seed. `./dev sim` builds and runs it.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use mks_tests_sim::fault::Fault;
@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 const USAGE: &str = "\
 usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seeds (default: 2000, from the clock)
        mks-sim --seed SEED [--nodes N] [--operations N] [--without FAULT,...] [--trace]
-       mks-sim --measure [--seeds N]                                      figures of speed, on one thread
+       mks-sim --measure [--seeds N]                                      measure the speed, on one thread
        mks-sim --month [--seeds N] [--seed SEED]                          a machine that is off for 30 days
        mks-sim --digests [--seeds N] [--from SEED]                        a hash of each history, to compare two builds
        either may have a deliberate bug: [--mutation NAME]; many seeds may be those of one workload: [--workload NAME]";
 
-/// Lines of the trace that a failing seed shows.
+/// The number of trace lines that are printed for a failing seed.
 const LINES_SHOWN: usize = 60;
 
 #[derive(Default)]
@@ -115,7 +115,7 @@ fn digests(options: &Options) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// One seed, closely.
+/// Runs one seed, and prints its trace if it fails or `--trace` is set.
 fn one(options: &Options) -> ExitCode {
     let plan = plan(options.seed.unwrap_or_default(), options);
     println!("{plan}");
@@ -134,7 +134,7 @@ fn one(options: &Options) -> ExitCode {
     }
 }
 
-/// As many seeds as were asked for, or as fit into the time.
+/// Runs seeds in parallel until the count or the time limit is reached, or a seed fails.
 fn many(options: &Options) -> ExitCode {
     let clock = || std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() << 24);
     let from = options.from.unwrap_or_else(clock);
@@ -179,7 +179,7 @@ fn many(options: &Options) -> ExitCode {
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// A bar on a terminal; nothing but lines elsewhere.
+/// Creates the progress bar, which is hidden unless stderr is a terminal.
 fn bar(options: &Options, seeds: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
@@ -190,7 +190,7 @@ fn bar(options: &Options, seeds: u64) -> ProgressBar {
     ProgressStyle::with_template(template).map_or_else(|_| bar.clone(), |style| bar.clone().with_style(style))
 }
 
-/// Plain lines, where there is no bar, come every so many seeds.
+/// Without a progress bar, a progress line is printed after this number of seeds.
 const LINE_EVERY: u64 = 1_000;
 
 fn progress(bar: &ProgressBar, total: &Report, begin: Instant, end: Option<Instant>, minutes: Option<f64>) {
@@ -232,7 +232,7 @@ fn summary(total: &Report, cpu: Duration) {
     println!("faults: {}", faults.join(", "));
 }
 
-/// What failed, as small as it gets, and how to see it again.
+/// Shrinks a failing run, and prints its trace and the command that reproduces it.
 fn explain(plan: &Plan, violation: &Violation, options: &Options) {
     println!("VIOLATION of {} by {plan}\n  {}", violation.invariant, violation.text);
     let whole = Plan { mutation: plan.mutation, ..whole(plan.seed, options) };

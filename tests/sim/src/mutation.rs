@@ -1,4 +1,6 @@
-//! Deliberate bugs, to prove that the simulator bites. The harness carries out what the logic decides, so it can lie.
+//! Deliberate bugs, which prove that the invariants detect errors (mutation testing).
+//!
+//! The simulator injects a bug by changing the inputs and effects of nodes, so the product code contains none of them.
 
 use crate::log::KEYSPACE;
 use crate::site::Site;
@@ -18,15 +20,14 @@ use std::sync::Arc;
 
 macro_rules! mutations {
     ($($(#[$doc:meta])* $mutation:ident, $name:literal;)*) => {
-        /// See the module's own words.
+        /// A deliberate bug that some invariant must catch.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Mutation { $($(#[$doc])* $mutation,)* }
 
         impl Mutation {
-            /// All of them.
             pub const ALL: &'static [Self] = &[$(Self::$mutation,)*];
 
-            /// As people write it.
+            /// The name for `--mutation`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mutation => $name,)* }
@@ -36,125 +37,126 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// An owner says that it holds a write before its disk does.
+    /// An owner acknowledges a write before its disk has committed the write.
     AckBeforeCommit, "ack-before-commit";
-    /// A refusal is taken for an acknowledgement.
+    /// The coordinator counts a refusal as an acknowledgement.
     RefusalAsAck, "refusal-as-ack";
-    /// Nobody restamps: writes lose the mark that says that they are of this moment.
+    /// Client writes lose their `fresh` flag, so replicas never refuse a stale timestamp.
     NoFreshMark, "no-fresh-mark";
-    /// Replicas are not told that a majority stored a write, refuse it for a later one, and it gets a new timestamp.
+    /// Writes lose their `ordered` flag. A write that a majority has stored is then refused as stale and gets a new
+    /// timestamp.
     OrderForgotten, "order-forgotten";
-    /// A node that starts again keeps its incarnation, and counts its dots from 1.
+    /// A restarted node keeps its incarnation, and counts its dots from 1 again.
     SameIncarnation, "same-incarnation";
-    /// One owner's acknowledgement counts for two.
+    /// The coordinator counts one owner's acknowledgement twice.
     AckTwice, "ack-twice";
-    /// Owners take writes of any epoch.
+    /// Owners accept writes of any epoch.
     AnyEpoch, "any-epoch";
-    /// Reads ask one owner less.
+    /// Reads use a quorum that is too small by one.
     ReadQuorumShort, "read-quorum-short";
-    /// Writes ask one owner less.
+    /// Writes use a quorum that is too small by one.
     WriteQuorumShort, "write-quorum-short";
-    /// What a process remembers of its records outlives a power cut.
-    StaleOutline, "stale-outline";
-    /// The disk says that it synced, and did not.
+    /// The metadata cache survives a power cut.
+    StaleOutline, "stale-metadata";
+    /// An fsync reports success but persists nothing.
     NoSync, "no-sync";
-    /// One node's resolver keeps the first write.
+    /// One node's resolver keeps the earliest write instead of the latest.
     WrongWinner, "wrong-winner";
-    /// One node misses entries of the epoch log.
+    /// One node skips entries of the epoch log.
     LogGap, "log-gap";
-    /// One node has applied an entry of the epoch log in its own way: it has other tables than everybody else.
+    /// One node computes a different ring than the other nodes in the same epoch.
     ForkedTable, "forked-table";
-    /// A reply is given twice.
+    /// A node sends each reply twice.
     ReplyTwice, "reply-twice";
-    /// Deadlines are not kept: ticks come late.
+    /// Ticks come late, so nodes miss deadlines.
     LateTick, "late-tick";
-    /// What a version supersedes gets lost on its way to other owners.
-    WriteWithoutPast, "write-without-past";
-    /// A context is the highest counter of each coordinator: it covers writes that its reader never saw.
+    /// A replicated write loses the set of dots that it supersedes.
+    WriteWithoutPast, "write-without-context";
+    /// A context keeps only the highest counter of each coordinator, so it covers writes that the client never saw.
     PlainMaximum, "plain-maximum";
-    /// A coordinator sends a write under the name of the one before it.
+    /// A coordinator replicates a write with the dot of the previous write.
     OldName, "old-name";
-    /// The scrub looks away.
+    /// The scrub checks no records.
     NoScrub, "no-scrub";
-    /// Hints count towards W although nobody asked for it.
+    /// Hints count towards W although the client did not request a sloppy quorum.
     HintsCount, "hints-count";
-    /// A hint that counts is kept without being synced, and a power cut takes it.
+    /// A hint that counts towards W is not synced, so a power cut loses it.
     HintNotSynced, "hint-not-synced";
-    /// A node says that it keeps a hint, and does not.
+    /// A node acknowledges a hint without storing it.
     HintNotKept, "hint-not-kept";
-    /// A node that starts again does not look for the hints that it kept.
+    /// A restarted node does not load its stored hints.
     HintsForgotten, "hints-forgotten";
-    /// A hint is removed although its owner did not take it.
+    /// A hint is deleted before its owner has acknowledged it.
     HintDroppedEarly, "hint-dropped-early";
-    /// While a partition moves, one quorum over the owners of both tables is enough.
+    /// While a partition moves, one quorum of the union of the old and the new owners is enough.
     UnionQuorum, "union-quorum";
-    /// A node says that it holds a partition before it has fetched it.
+    /// A new owner reports that it has a partition before it has fetched the partition.
     CutoverBeforeSync, "cutover-before-sync";
-    /// What an owner tells before it is in the epoch of a change counts for that change.
+    /// An anti-entropy session counts for a move although the old owner has not reached the epoch of the move.
     DeadSession, "dead-session";
-    /// An owner does an operation on a data type twice.
+    /// An owner applies a data type operation twice.
     ApplyTwice, "apply-twice";
-    /// An operation starts from what its coordinator read, whatever its own disk holds.
+    /// A data type operation uses only the state that the coordinator read, and overwrites the state on the
+    /// coordinator's disk.
     ApplyBlind, "apply-blind";
-    /// An operation starts from what its coordinator's own disk holds, whatever other owners do.
+    /// A data type operation uses only the state on the coordinator's disk, and ignores the other owners.
     ApplyUnread, "apply-unread";
-    /// A retry of an operation does it once more.
+    /// The retry of a data type operation applies the operation again.
     ApplyAgain, "apply-again";
     /// Owners store no receipts of operations.
     NoReceipts, "no-receipts";
-    /// A view shows one of the siblings.
+    /// A view of a data type uses only the first sibling.
     ViewUnjoined, "view-unjoined";
-    /// A resolver that merges for readers hears of one of the siblings.
+    /// A resolver that merges on reads receives only the first sibling.
     MergeOne, "merge-one";
-    /// Where a resolver fails a reader, the reader gets nothing.
+    /// If the resolver fails during a read, the client gets an empty value.
     MergeNothing, "merge-nothing";
-    /// A node that lost a partition keeps what it holds of it.
+    /// A node keeps the data of a partition that it no longer owns.
     NothingDropped, "nothing-dropped";
-    /// A node keeps what it holds of dropped keyspaces.
+    /// A node keeps the data of dropped keyspaces.
     DroppedKept, "dropped-kept";
     /// The name of a dropped keyspace is used again before all members have applied the drop.
     NameFreedEarly, "name-freed-early";
-    /// An owner purges what is closed before all have confirmed it.
+    /// An owner purges the tombstones of a closed epoch before all owners have confirmed the partition.
     PurgeEarly, "purge-early";
-    /// A node says that it is drained of an epoch while it keeps hints of it.
+    /// A node reports an epoch as drained while it still has hints of that epoch.
     DrainedWithHints, "drained-with-hints";
-    /// An owner confirms a partition, and has compared nothing.
+    /// An owner confirms a partition for tombstone GC without comparing it.
     ConfirmUnseen, "confirm-unseen";
-    /// Owners take late copies of what is closed.
+    /// Owners accept late copies of writes from closed epochs.
     ClosedTaken, "closed-taken";
-    /// A node says that it is rid of what it does not own while it holds it.
+    /// A node reports that it has deleted its moved partitions while it still stores them.
     RidEarly, "rid-early";
-    /// A purge goes by epochs alone: whatever was stamped in a closed one goes.
+    /// A purge checks only the epoch of a tombstone against the GC watermark, and ignores the timestamp.
     EpochAlone, "epoch-alone";
-    /// Another number of copies is in force as soon as it is begun: quorums are of the next table alone, and nobody
-    /// fetches anything.
+    /// A new replication factor takes effect when the change begins. Quorums count only the new owners, which fetch no
+    /// data.
     CopiesAtOnce, "copies-at-once";
-    /// A node goes on adding up its sums, and listing its records, by the number of copies that a keyspace had at
-    /// first.
-    UngroupedSums, "ungrouped-sums";
-    /// What a write replaces stays in the sums.
+    /// A node keeps grouping its digests and record lists by the initial replication factor of each keyspace.
+    UngroupedSums, "ungrouped-digests";
+    /// The versions that a write replaces stay in the digests.
     NothingSubtracted, "nothing-subtracted";
-    /// Frames do not say what the wall clock of their sender shows: nodes judge each other by their hybrid clocks.
-    WallUntold, "wall-untold";
-    /// A node takes every other one's wall clock for right.
+    /// Frames omit the sender's wall clock, so nodes check each other's time by the hybrid clock.
+    WallUntold, "no-wall-clock";
+    /// A node trusts the wall clock of every peer.
     AnyClock, "any-clock";
-    /// An owner stamps by its own clock what it takes, so that a value that it joins has a stamp of its own.
-    JoinRestamped, "join-restamped";
-    /// The leader raises the level without asking members for their releases.
+    /// An owner gives each received write a timestamp from its own clock, so joined values differ between owners.
+    JoinRestamped, "join-new-timestamp";
+    /// The leader raises the level without checking the releases of the members.
     LevelUnasked, "level-unasked";
-    /// A page that was cut counts as the whole span.
+    /// A truncated page counts as the whole range.
     RangeShort, "range-short";
-    /// Owners leave deleted keys out of their pages, and others bring them back.
+    /// Owners omit tombstones from their pages, so stale owners resurrect deleted keys.
     RangeNoTombstones, "range-no-tombstones";
-    /// Owners say that they hold what the coordinator has, and do not look.
-    RangeUnsummed, "range-unsummed";
-    /// A scan leaves out some buckets.
+    /// Owners report that their page matches the coordinator's page, without comparing the digests.
+    RangeUnsummed, "range-no-digests";
+    /// A scan skips some buckets.
     ScanSkipsBucket, "scan-skips-bucket";
-    /// A node that does not own a partition shows what its own disk has of it.
+    /// A node that does not own a partition answers a scan from its own disk.
     ScanOldOwner, "scan-old-owner";
     /// The cursor of a watcher passes an entry of the change log that it has not received.
     FollowSkips, "follow-skips";
-    /// A watcher takes epochs for complete that are not sealed yet.
+    /// A watcher treats epochs above the GC watermark as complete.
     SinceEarly, "since-early";
     /// A watcher keeps its keys although tombstones that it has not seen were purged.
     PurgedUnseen, "purged-unseen";
@@ -171,7 +173,7 @@ mutations! {
 }
 
 impl Site {
-    /// How many owners keyspaces have, as the sums of a node in that state go by it.
+    /// The replication factor of each keyspace, by which a node in `state` groups its digests.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedSums) { &self.birth } else { state };
         state.all_copies_max().collect()
@@ -179,7 +181,7 @@ impl Site {
 }
 
 impl World {
-    /// What deliberate bugs make of a question to the code of a keyspace.
+    /// Applies the deliberate bugs that change the input of a plugin call.
     pub(crate) fn twist_question(&self, job: &mut AskJob) {
         match (&mut job.question, self.site.plan.mutation) {
             (Question::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.truncate(1),
@@ -188,7 +190,7 @@ impl World {
         }
     }
 
-    /// And of the answer.
+    /// Applies the deliberate bugs that change the output of a plugin call.
     pub(crate) fn twist_answer(&self, told: Told) -> Told {
         match (told, self.site.plan.mutation) {
             (Told::Merge(Err(_)), Some(Mutation::MergeNothing)) => Told::Merge(Ok(Merged::Value(Bytes::new()))),
@@ -196,7 +198,7 @@ impl World {
         }
     }
 
-    /// What the records of a group hold before it, where a deliberate bug wants to know.
+    /// For [`Mutation::NothingSubtracted`]: returns the rows of the records that a group commit is about to change.
     pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
         if self.site.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
@@ -206,7 +208,7 @@ impl World {
         keys.map(|key| (key.clone(), Outline::of(&machine.disk.record(&key)).rows)).collect()
     }
 
-    /// Adds what the group has replaced to the sums once more.
+    /// For [`Mutation::NothingSubtracted`]: adds the rows that a group commit replaced back to the digests.
     pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
         if before.is_empty() {
             return;
@@ -221,7 +223,7 @@ impl World {
         machine.sums.settle(done.is_ok());
     }
 
-    /// What deliberate bugs make of the state that a node hears of.
+    /// Applies [`Mutation::CopiesAtOnce`] to the cluster state that a node receives.
     pub(crate) fn copy_at_once(&self, state: &mut Arc<State>) {
         let begun = state.change.iter().flat_map(|change| change.copies.clone()).collect::<Vec<_>>();
         if self.site.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
@@ -235,7 +237,7 @@ impl World {
         }
     }
 
-    /// The same, of one node's alone.
+    /// Applies [`Mutation::ForkedTable`] to the cluster state that node 1 receives.
     pub(crate) fn fork(&self, id: NodeId, state: &mut Arc<State>) {
         let Some(ring) = state.ring.as_ref().filter(|_| id == NodeId(1)) else { return };
         if self.site.plan.mutation != Some(Mutation::ForkedTable) {
@@ -247,14 +249,14 @@ impl World {
         Arc::make_mut(state).ring = other.ok();
     }
 
-    /// What deliberate bugs make of a write that an owner takes, an operation on a data type most of all.
+    /// Applies the deliberate bugs that change a write job. Most of them concern data type operations.
     pub(crate) fn twist(&mut self, id: NodeId, job: &mut WriteJob) {
         let joined = self.site.plan.workload.is_joined();
         if joined && self.site.plan.mutation == Some(Mutation::JoinRestamped) {
             let now_us = self.site.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // With a receipt, what is applied again would be known.
+        // A receipt would reveal the duplicate, so these bugs drop the receipt.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.site.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -263,7 +265,7 @@ impl World {
         match self.site.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let mint = job.mint.map(|clock| clock + 1);
-                // The second one finds a stamp that is no earlier than its own.
+                // The duplicate has the same timestamp, so a fresh write would be refused as stale.
                 (job.fresh, job.mint) = (false, mint);
                 let twin = WriteJob { job: JobId(u64::MAX), mint: mint.map(|clock| clock - 1), ..job.clone() };
                 self.machine(id).waiting.push(twin);
@@ -278,7 +280,7 @@ impl World {
                 job.past = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // What it was is found among those that were done.
+                // A retry does not carry its operation, so repeat the last recorded operation.
                 let done = &mut self.machine(id).done;
                 match &apply.deed {
                     Deed::Operate(operation) => done.push(operation.clone()),

@@ -1,5 +1,7 @@
-//! Streams go one way, as they do between processes: what is sent on one arrives in order, a break loses what is on its
-//! way, and only the sender hears of it. A cut link holds what is sent until it heals or the stream is given up.
+//! The simulated network: one-way streams between nodes, and datagrams for gossip.
+//!
+//! A stream delivers frames in order. If a stream breaks, its frames in flight are lost, and only the sender is
+//! notified. A cut link buffers frames until the cut ends or the stream breaks.
 
 use crate::fault::Fault;
 use crate::log::KEYSPACE;
@@ -18,46 +20,45 @@ use mks_logic::protocol::event::Input;
 use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
 use mks_logic::protocol::message::{Message, WriteOutcome};
 
-/// A connection is tried again after such a part of the time after which an idle node says something.
+/// The reconnect interval is the heartbeat interval divided by this number.
 const RECONNECT_PART: u64 = 25;
 
-/// Streams that break at a write, where such writes come late, percent of all writes.
+/// With [`Fault::Late`], the share of write messages that break their stream and arrive late.
 const LATE_PERCENT: u64 = 2;
 
-/// Processes that die at a write, where they do, percent of its copies.
+/// In tombstone GC runs with [`Fault::Kill`], the share of fresh write messages after which the coordinator crashes.
 const DIES_PERCENT: u64 = 1;
 
-/// What a stream carries.
+/// The unit of transmission on a stream.
 #[derive(Clone, Debug)]
 pub enum Frame {
-    /// It begins.
+    /// The first frame of a connection.
     Opened,
-    /// Nothing to say.
+    /// A heartbeat, which carries only the sender's clocks.
     Clock,
-    /// Something to say.
     Message(Box<Message>),
 }
 
-/// The way from one node to another.
+/// The one-way connection from one node to another.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
-    /// Frames arrive.
     pub connected: bool,
-    /// It broke, and the sender has not heard of it: before that it does not connect again.
+    /// The stream broke, and the sender has not been notified yet. The sender does not reconnect before the
+    /// notification.
     pub breaking: bool,
-    /// Counts connections: what was sent on an earlier one never arrives.
+    /// The number of the current connection. Frames of earlier connections are dropped.
     pub connection: u32,
-    /// Nothing arrives before this.
+    /// The arrival time of the latest frame. No later frame arrives earlier, which keeps frames in order.
     pub last_arrival: u64,
-    /// Faults that stop it now.
+    /// The number of active faults that cut this link.
     pub cuts: u32,
-    /// Further delay, microseconds.
+    /// Extra delay while the link is slow.
     pub slow_us: u64,
-    /// Sent while it was cut.
+    /// The frames that were sent while the link was cut.
     pub held: Vec<(Clocks, Frame)>,
 }
 
-/// All streams.
+/// The streams between all pairs of machines.
 #[derive(Clone, Debug)]
 pub struct Network {
     nodes: usize,
@@ -65,7 +66,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Nobody is connected.
+    /// Creates a network in which no stream is connected.
     #[must_use]
     pub fn new(nodes: usize) -> Self {
         Self { nodes, streams: vec![Stream::default(); nodes * nodes] }
@@ -75,13 +76,12 @@ impl Network {
         (from.0 as usize - 1) * self.nodes + to.0 as usize - 1
     }
 
-    /// The stream from one node to another.
     pub fn stream(&mut self, from: NodeId, to: NodeId) -> &mut Stream {
         let at = self.at(from, to);
         &mut self.streams[at]
     }
 
-    /// All pairs of different nodes.
+    /// All ordered pairs of different nodes.
     #[must_use]
     pub fn pairs(&self) -> Vec<(NodeId, NodeId)> {
         let ids = 1..=self.nodes as u64;
@@ -89,7 +89,7 @@ impl Network {
     }
 }
 
-/// Whether it is a write that may come long after its stream broke.
+/// Whether a frame is a write or hint that may arrive long after its stream broke.
 fn late(site: &Site, frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return false };
     let write = matches!(**message, Message::Write { .. } | Message::Keep { .. });
@@ -170,15 +170,15 @@ impl World {
         }
     }
 
-    /// Whether the stream breaks while this is on its way.
+    /// Decides whether the stream breaks while this frame is in flight.
     fn breaks_at(&mut self, from: NodeId, to: NodeId, frame: &Frame) -> bool {
         let connected = self.net.stream(from, to).connected;
         let dice = &mut self.fault_dice[Fault::Late as usize];
         connected && late(&self.site, frame) && dice.chance(LATE_PERCENT)
     }
 
-    /// Where deletes are the point, some processes die between two copies of a write: then nobody keeps hints for the
-    /// owners that never hear of it.
+    /// In tombstone GC runs, sometimes crashes a coordinator between two copies of a write. No node then has a hint for
+    /// the owners that missed the write.
     fn may_die_at(&mut self, from: NodeId, frame: &Frame) {
         let plan = &self.site.plan;
         let dies = plan.workload == Kind::Graves && plan.faults.has(Fault::Kill) && self.site.phase == Phase::Safety;
@@ -190,8 +190,8 @@ impl World {
         }
     }
 
-    /// The stream broke on which it was sent. Where that does not keep a write from arriving, it comes when everybody
-    /// has long forgotten it, to the same process.
+    /// Handles a frame whose stream broke. With [`Fault::Late`], a write still reaches the same process much later.
+    /// Other frames are dropped.
     fn lost(&mut self, (from, to): (NodeId, NodeId), opening: u128, clock: Clocks, frame: Frame) {
         if !late(&self.site, &frame) {
             return;
@@ -203,7 +203,7 @@ impl World {
         }
     }
 
-    /// A message arrives; mutations make another one of it.
+    /// Delivers a message to a node, after applying the deliberate bugs that change messages.
     pub(crate) fn hear(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
         if self.answers_page(from, to, &message) {
             return;
@@ -227,7 +227,7 @@ impl World {
                 (version.epoch, *table) = (version.epoch.max(state.epoch), state.table_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Held, .. }) => {
-                // Whoever is an owner in one table only counts for one of the other as well.
+                // The acknowledgement of an old owner also counts for a new owner, and the other way round.
                 twice = self.alone_in_the_other(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -255,7 +255,7 @@ impl World {
                     let is_behind = range.epoch > epoch;
                     (range.epoch, *table) = (epoch, state.table_digest());
                     if is_behind && self.site.phase == Phase::Safety {
-                        // It goes on as before for a while.
+                        // Keep the node in its old epoch for a while.
                         self.machine(to).deaf_until = self.site.now_us + self.site.plan.lasting_us;
                     }
                 }
@@ -270,7 +270,8 @@ impl World {
         }
     }
 
-    /// An owner of any partition that moves, of the table that `one` is not in, as the coordinator knows them.
+    /// Finds a moving partition of which `one` is only an old or only a new owner, in the coordinator's state. Returns
+    /// a node that is an owner only on the other side of that move.
     fn alone_in_the_other(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.site.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));
@@ -293,7 +294,7 @@ impl World {
         if self.machine(from).node.is_none() || self.net.stream(from, to).connected {
             return;
         }
-        // A handshake needs both ways.
+        // A handshake needs both directions.
         let open = !self.net.stream(from, to).breaking
             && self.net.stream(from, to).cuts == 0
             && self.net.stream(to, from).cuts == 0;

@@ -1,4 +1,4 @@
-//! What a run is made of: drawn from its seed, and cut down by whoever looks for the smallest run that fails.
+//! Derives the parameters of a run from its seed: cluster, workload, faults and limits.
 
 pub(crate) mod part;
 
@@ -10,105 +10,100 @@ use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 
-/// Microseconds of a millisecond.
+/// Microseconds per millisecond.
 pub const MS: u64 = 1_000;
-/// Deadline of a request that names none, milliseconds: short, so that a run may end soon.
+/// The default deadline of a request. A short deadline keeps runs short.
 pub const DEADLINE_MS: u64 = 1_000;
 
-/// Runs that are made for seals, percent.
+/// Share of runs that target tombstone GC.
 const GRAVES_PERCENT: u64 = 8;
-/// Those among them in which hints wait for long, percent.
+/// Share of the tombstone GC runs in which hints are delivered many epochs late.
 const LATE_HINTS_PERCENT: u64 = 20;
-/// Runs whose keyspace gets another number of copies, percent.
+/// Share of runs in which the replication factor changes.
 const COPIES_PERCENT: u64 = 15;
-/// Those among them in which there are two keyspaces, percent.
+/// Share of the runs with a changing replication factor that have a second keyspace.
 const NEIGHBOUR_PERCENT: u64 = 50;
-/// Runs whose keyspace gets other versions of its code, percent.
+/// Share of runs in which the keyspace's plugin is upgraded.
 const UPGRADE_PERCENT: u64 = 15;
-/// Runs in which owners that compare send each other very little at a time, percent.
+/// Share of runs with very small anti-entropy messages.
 const PAGES_PERCENT: u64 = 15;
-/// Runs in which nodes keep for a while what others own now, percent.
+/// Share of runs in which the old owner of a moved partition keeps its data for a while.
 const KEEPS_PERCENT: u64 = 35;
-/// What may go wrong in those that are made for seals, with what is on its way, and with everything else.
+/// The network faults that tombstone GC runs choose from.
 const WAYS_OF_GRAVES: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
-/// See [`WAYS_OF_GRAVES`].
+/// The process, disk and clock faults that tombstone GC runs choose from.
 const FAULTS_OF_GRAVES: [Fault; 7] =
     [Fault::PowerCut, Fault::Pause, Fault::DiskSlow, Fault::DiskError, Fault::Skew, Fault::Jump, Fault::Away];
 
-/// What to leave out of what a seed says.
+/// What to remove from a seed's plan, in order to shrink a failing run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cuts {
-    /// At most so many nodes.
+    /// Upper bound on the number of nodes.
     pub nodes: Option<u64>,
-    /// At most so many requests of clients.
+    /// Upper bound on the number of client requests.
     pub operations: Option<u64>,
-    /// Not these faults.
+    /// Faults to disable.
     pub without: FaultSet,
 }
 
-/// See the module's own words.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Where all of it comes from.
     pub seed: u64,
-    /// Nodes at the beginning, 3 to 7.
+    /// The initial number of nodes, 3 to 7.
     pub nodes: u64,
-    /// Machines that may join later.
+    /// The number of machines that may join later.
     pub spares: u64,
-    /// N, R and W: every two write quorums meet, and every read quorum meets every write quorum.
+    /// N, R and W. Any two write quorums overlap, and every read quorum overlaps every write quorum.
     pub quorums: (u8, u8, u8),
-    /// What an ack of the keyspace promises.
+    /// The default durability of the keyspace.
     pub durability: Durability,
-    /// Writes that ask for less, percent.
+    /// Share of writes that request the durability `os`.
     pub weak_percent: u64,
-    /// Writes that are sloppy, percent.
+    /// Share of writes that request a sloppy quorum.
     pub sloppy_percent: u64,
-    /// What may go wrong, and the mean time between two faults of one class, microseconds.
+    /// The enabled fault classes.
     pub faults: FaultSet,
-    /// See [`Plan::faults`].
+    /// The mean time between two faults of one class.
     pub every_us: u64,
-    /// Longest fault, microseconds.
+    /// The maximum duration of a fault.
     pub lasting_us: u64,
-    /// What clients do.
     pub workload: Kind,
-    /// Keys are deleted once and not over and over, and through the first node.
+    /// Each key is written and deleted about once, and all deletes go through node 1.
     pub once: bool,
-    /// Half of the keys lie in a second keyspace, with copies of its own, and in the partitions of the others.
+    /// Half of the keys are in a second keyspace with its own replication factor. They share partitions with the other
+    /// keys.
     pub neighbour: bool,
-    /// Clients ask for pages of keys as well.
+    /// Clients also send range reads and scans.
     pub lists: bool,
     /// Some clients watch keys.
     pub watched: bool,
-    /// Keys, clients, and requests of all clients together.
     pub keys: u64,
-    /// See [`Plan::keys`].
     pub clients: usize,
-    /// See [`Plan::keys`].
+    /// The number of requests of all clients together.
     pub operations: u64,
-    /// Longest pause of a client, microseconds.
+    /// The maximum pause of a client between two requests.
     pub think_us: u64,
-    /// Longest time of load, microseconds.
+    /// The maximum duration of the load phase.
     pub load_us: u64,
-    /// Usual longest delay of a message, microseconds.
+    /// The usual maximum delay of a message.
     pub delay_us: u64,
-    /// Longest delay of an entry of the epoch log, microseconds.
+    /// The maximum delay of an entry of the epoch log.
     pub lag_us: u64,
-    /// An epoch lasts about so long, microseconds.
+    /// The approximate duration of an epoch.
     pub epoch_us: u64,
-    /// The first node hears of entries of the epoch log later than others, by so much at most, microseconds.
+    /// The maximum extra delay with which node 1 receives entries of the epoch log.
     pub behind_us: u64,
-    /// How often a frame is sent when there is nothing to say, microseconds.
+    /// The interval between heartbeats on a stream.
     pub idle_us: u64,
-    /// One machine is off for so long, microseconds; zero: none is.
+    /// How long one machine is switched off; 0 if no machine is.
     pub away_us: u64,
-    /// How far clocks may be off, milliseconds.
+    /// The maximum clock skew.
     pub skew_ms: u64,
-    /// The nodes' bounds.
     pub limits: Limits,
-    /// The nodes' gossip.
     pub gossip: GossipSettings,
-    /// A deliberate bug.
+    /// The deliberate bug to inject.
     pub mutation: Option<Mutation>,
 }
 
@@ -120,7 +115,7 @@ fn quorums(dice: &mut Dice, nodes: u64) -> (u8, u8, u8) {
     (n as u8, r as u8, w as u8)
 }
 
-/// Dice of its own decide whether it is a causal one: all else of a seed is as it was before there were any.
+/// Picks the workload. Each family of workloads has its own generator, so a new family changes nothing else in a plan.
 fn workload(seed: u64, dice: &mut Dice) -> Kind {
     let (plain, mut causal) = (dice.pick(Kind::PLAIN), Dice::new(seed, part::CAUSAL));
     let kind = if causal.chance(35) { causal.pick(Kind::CAUSAL) } else { plain };
@@ -130,13 +125,13 @@ fn workload(seed: u64, dice: &mut Dice) -> Kind {
     if Dice::new(seed, part::JOINED).chance(10) { Kind::Joins } else { kind }
 }
 
-/// From dice of its own, so that seeds of before say what they said. Without other nodes nobody can stand in.
+/// Picks the share of sloppy writes. A cluster of three nodes usually has no fallback nodes, so its share is 0.
 fn sloppy(seed: u64, nodes: u64) -> u64 {
     let share = Dice::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
     if nodes > 3 { share } else { 0 }
 }
 
-/// Comparisons are so frequent that a short run has some of them.
+/// The limits of most runs. Anti-entropy is frequent enough that a short run has some sessions.
 fn usual_limits() -> Limits {
     Limits {
         deadline_default_ms: DEADLINE_MS,
@@ -161,7 +156,8 @@ fn limits(dice: &mut Dice) -> Limits {
     Limits { operations_max, disk_jobs_max, early_messages_max: 3, request_ids_max: 20, ..usual }
 }
 
-/// The logic's own settings in some seeds; slower ones, which cost less to simulate, in the others.
+/// Picks the default gossip settings for 15 % of seeds. The other seeds get slower gossip, which is cheaper to
+/// simulate.
 fn gossip(dice: &mut Dice) -> GossipSettings {
     let slow = GossipSettings {
         probe_period_ms: 1_000,
@@ -175,13 +171,13 @@ fn gossip(dice: &mut Dice) -> GossipSettings {
 }
 
 impl Plan {
-    /// What this seed says.
+    /// Derives the plan of a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut dice = Dice::new(seed, part::PLAN);
         let nodes = dice.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
         let mut faults = FaultSet::default();
-        // From calm to all at once.
+        // Ranges from no faults to almost all fault classes at once.
         let share = dice.pick(&[0, 15, 30, 30, 50, 80]);
         for fault in Fault::ALL.iter().filter(|fault| !fault.is_apart()) {
             if dice.chance(share) {
@@ -247,8 +243,8 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Epochs end while clients are at work, so that much is sealed and purged under faults; not so fast that nobody
-    /// hears of one before it is over. In some seeds a machine is off for days.
+    /// Makes epochs end during the load, so that tombstone GC runs under faults. An epoch is long enough for nodes to
+    /// receive it before it ends. Some seeds also switch a machine off for days.
     fn epochs(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::SEALS);
         self.epoch_us = dice.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -258,8 +254,8 @@ impl Plan {
         self
     }
 
-    /// In some seeds everything is made for seals: epochs are short, nodes that own nothing of a key coordinate its
-    /// writes, deleted keys have time to be purged, and the few faults last for epochs, so that much comes late.
+    /// Tunes some seeds for tombstone GC. Epochs are short, non-owners coordinate writes, and deleted keys have time to
+    /// be purged. The few faults last for several epochs, so messages often arrive late.
     fn graves(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::GRAVES);
         if !dice.chance(GRAVES_PERCENT) {
@@ -273,7 +269,7 @@ impl Plan {
         let ways = some(&[Fault::Members, Fault::Kill, Fault::LogLag], 30).iter().fold(ways, FaultSet::with);
         self.faults = some(&FAULTS_OF_GRAVES, 15).iter().fold(ways, FaultSet::with);
         if self.faults.has(Fault::Members) {
-            // With more than that nothing would be sealed between two changes.
+            // With more faults, the GC watermark would never advance between two membership changes.
             let kills = self.faults.has(Fault::Kill);
             self.faults = FaultSet::default().with(Fault::Members);
             self.faults = if kills { self.faults.with(Fault::Kill) } else { self.faults };
@@ -290,7 +286,7 @@ impl Plan {
         self.load_us = 8_000 * MS;
         self.delay_us = dice.pick(&[1, 3]) * MS;
         self.epoch_us = dice.between(60, 160) * MS;
-        // In many of these runs nodes are often an epoch apart.
+        // In about half of these runs, node 1 is often one epoch behind the other nodes.
         self.behind_us = dice.pick(&[0, self.epoch_us]);
         self.lag_us = dice.pick(&[MS, self.epoch_us / 8, self.epoch_us / 4]);
         self.every_us = dice.between(500, 1_500) * MS;
@@ -301,8 +297,8 @@ impl Plan {
         self.late_hints()
     }
 
-    /// In some of those nodes are out of reach for a few epochs, and get as hints, many epochs later, what was written
-    /// meanwhile. It was deleted by a node that was an epoch behind, once.
+    /// Delays hints in some tombstone GC runs. A node is isolated for a few epochs, and receives the writes that it
+    /// missed many epochs later. Meanwhile each key is deleted once, through a node that is one epoch behind.
     fn late_hints(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::LATE_HINTS);
         if !dice.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -319,7 +315,8 @@ impl Plan {
         self
     }
 
-    /// Code that goes into quarantine is code that was uploaded: a data type, or a resolver that merges for readers.
+    /// Enables quarantine in some seeds. The fault only affects uploaded plugins: data types and resolvers that merge
+    /// values.
     fn quarantine(mut self) -> Self {
         if Dice::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
@@ -327,8 +324,8 @@ impl Plan {
         self
     }
 
-    /// Nodes come and go in some seeds. In half of those little else goes wrong, clients ask fast and the log is fast:
-    /// then many reads and writes fall into every step of a change.
+    /// Enables membership changes in some seeds. Half of these seeds have few other faults, fast clients and a fast
+    /// epoch log. Many reads and writes then overlap each step of a change.
     fn members(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::MEMBERS);
         if !dice.chance(40) {
@@ -336,7 +333,7 @@ impl Plan {
         }
         self.spares = dice.between(1, 4);
         if dice.chance(50) {
-            // The plans of old seeds stay what they were before there were these.
+            // Skip the later fault classes: a random number for each would change the plans of the regression seeds.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !dice.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -354,7 +351,7 @@ impl Plan {
         self
     }
 
-    /// In some seeds the keyspace gets another number of copies now and then. All else is as it is without that.
+    /// Enables changes of the replication factor in some seeds.
     fn copies(mut self) -> Self {
         if Dice::new(self.seed, part::COPIES).chance(COPIES_PERCENT) {
             self.faults = self.faults.with(Fault::Copies);
@@ -362,7 +359,7 @@ impl Plan {
         self
     }
 
-    /// In some of those there is a second keyspace beside it, and each gets other numbers of copies at its own times.
+    /// Adds a second keyspace to some seeds that change the replication factor. The two keyspaces change independently.
     fn neighbour(mut self) -> Self {
         let code = self.faults.has(Fault::Upgrade) || self.faults.has(Fault::Quarantine);
         let fits = self.faults.has(Fault::Copies) && Kind::PLAIN.contains(&self.workload) && !code;
@@ -373,7 +370,7 @@ impl Plan {
         self
     }
 
-    /// In some seeds the code of the keyspace is upgraded, or rolled back, now and then.
+    /// Enables upgrades and rollbacks of the keyspace's plugin in some seeds.
     fn upgrade(mut self) -> Self {
         if Dice::new(self.seed, part::UPGRADE).chance(UPGRADE_PERCENT) {
             self.faults = self.faults.with(Fault::Upgrade);
@@ -381,8 +378,8 @@ impl Plan {
         self
     }
 
-    /// In some seeds a message between two owners that compare holds one record, or a few: what is usual with millions
-    /// of them.
+    /// Limits anti-entropy messages to a few records in some seeds. Sessions then need many messages, as they do with
+    /// millions of records.
     fn pages(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::PAGES);
         if dice.chance(PAGES_PERCENT) {
@@ -391,8 +388,8 @@ impl Plan {
         self
     }
 
-    /// In some seeds a partition may be a node's again that still has what it held of it, from before others wrote and
-    /// deleted.
+    /// Makes old owners keep a moved partition for a while in some seeds. A node may then own the partition again while
+    /// it has stale data from before later writes and deletes.
     fn keeps(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::KEEPS);
         if dice.chance(KEEPS_PERCENT) {
@@ -401,14 +398,14 @@ impl Plan {
         self
     }
 
-    /// Whether changes of the table come, of either kind.
+    /// Whether partitions move in this run, because the members or the replication factor change.
     #[must_use]
     pub fn moves(&self) -> bool {
         self.faults.has(Fault::Members) || self.faults.has(Fault::Copies)
     }
 
-    /// The figures' load: five nodes, four clients and 13 requests per second for a minute, as nodes die and links
-    /// are cut both ways and one way.
+    /// The plan for measuring the simulator's speed: five nodes, four clients and 13 requests per second for a minute.
+    /// Nodes crash, and links are cut in one or both directions.
     #[must_use]
     pub fn measured(seed: u64) -> Self {
         let faults = [Fault::Kill, Fault::Cut, Fault::OneWay].into_iter().fold(FaultSet::default(), FaultSet::with);
@@ -440,8 +437,8 @@ impl Plan {
         }
     }
 
-    /// Six weeks in which clients ask a few times a day, and for a month of which one machine is off. What nodes do by
-    /// themselves they do so rarely that it costs little.
+    /// A plan of six weeks in which one machine is off for 30 days. Clients send a few requests a day, and background
+    /// work is rare, so the run is cheap.
     #[must_use]
     pub fn month(seed: u64) -> Self {
         let (mut dice, hour_ms) = (Dice::new(seed, part::MONTH), 3_600_000);
@@ -463,7 +460,7 @@ impl Plan {
             durability: Durability::Sync,
             weak_percent: 0,
             sloppy_percent: 0,
-            // What a killed coordinator owed is owed no more.
+            // A killed coordinator loses the hints that it has not stored yet.
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,
@@ -495,7 +492,7 @@ impl Plan {
         .possible()
     }
 
-    /// The same with less.
+    /// Returns the plan with fewer nodes, requests or faults.
     #[must_use]
     pub fn cut(mut self, cuts: &Cuts) -> Self {
         self.nodes = self.nodes.min(cuts.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
@@ -504,20 +501,20 @@ impl Plan {
         self.possible()
     }
 
-    /// The same with a deliberate bug.
+    /// Returns the plan with a deliberate bug.
     #[must_use]
     pub fn with(mut self, mutation: Mutation) -> Self {
         self.mutation = Some(mutation);
         self
     }
 
-    /// What is not synced may vanish here: then writes are synced unless they ask for less themselves.
+    /// Whether unsynced data can be lost in this run. Such runs use the durability `sync` by default.
     #[must_use]
     pub fn loses_power(&self) -> bool {
         self.faults.has(Fault::PowerCut) || self.faults.has(Fault::Blackout)
     }
 
-    /// All machines.
+    /// The number of machines, including spares.
     #[must_use]
     pub fn machines(&self) -> u64 {
         self.nodes + self.spares
@@ -534,13 +531,13 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // A request id that is forgotten makes a sibling of its own.
+            // The retry of a write whose request id was evicted would create a second sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self
     }
 
-    /// How to run this again.
+    /// The command line that reproduces this run.
     #[must_use]
     pub fn line(&self, cuts: &Cuts) -> String {
         let mut line = format!("mks-sim --seed {}", self.seed);

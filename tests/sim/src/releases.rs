@@ -1,4 +1,4 @@
-//! A cluster whose machines are upgraded one after the other, while clients are at work.
+//! Simulates a rolling upgrade: machines get the new release one by one, under load.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -7,12 +7,12 @@ use crate::plan::{MS, Plan, part};
 use crate::world::World;
 use mks_logic::cluster::{Entry, LEVEL};
 
-/// Runs that begin with an older release, percent.
+/// Share of runs that begin with an older release.
 const RELEASES_PERCENT: u64 = 15;
 
 impl Plan {
-    /// In some seeds all machines begin with an older release. All else is as it is without that. Clients that
-    /// delete through the first node alone need it to be up.
+    /// Makes all machines begin with an older release in some seeds. Runs that send all deletes through node 1 are
+    /// excluded, because they need that node to stay up.
     pub(crate) fn releases(mut self) -> Self {
         if !self.once && Dice::new(self.seed, part::RELEASES).chance(RELEASES_PERCENT) {
             self.faults = self.faults.with(Fault::Releases);
@@ -22,7 +22,7 @@ impl Plan {
 }
 
 impl World {
-    /// The next machine gets the new release. Then the leader asks all members for theirs.
+    /// Restarts the next machine with the new release. The leader then raises the level if all members support it.
     pub(crate) fn upgrade(&mut self) {
         let old = self.site.present().find(|machine| machine.level < LEVEL).map(|machine| machine.id);
         if let Some(id) = old {

@@ -1,4 +1,4 @@
-//! Carries the requests of clients to nodes, and the replies back to the client that has the ticket.
+//! Routes client requests to nodes, and each reply to the client that has its ticket.
 
 use crate::drops::is_trial;
 use crate::invariants::Replied;
@@ -13,7 +13,7 @@ use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::request::Request;
 
 impl World {
-    /// Gives a node a request at once, or when its pause ends.
+    /// Passes a request to a node immediately, or when the node's pause ends.
     pub(crate) fn submit(&mut self, node: NodeId, ticket: Ticket, request: Request) {
         if self.site.machine(node).paused_until > self.site.now_us {
             self.submit_soon(node, ticket, request);
@@ -22,7 +22,7 @@ impl World {
         }
     }
 
-    /// Gives a node a request after the present step, or when its pause ends.
+    /// Passes a request to a node after the current step, or when the node's pause ends.
     pub(crate) fn submit_soon(&mut self, node: NodeId, ticket: Ticket, request: Request) {
         let after_us = self.site.machine(node).paused_until.saturating_sub(self.site.now_us);
         self.local(node, after_us, Local::Input(Box::new(Input::Client { ticket, request })));

@@ -1,4 +1,4 @@
-//! Native stand-ins for the resolver components, and the ways in which a component may fail.
+//! Native mocks of the resolver and data type plugins, with the ways in which a plugin can fail.
 
 use crate::types;
 use bytes::Bytes;
@@ -10,59 +10,59 @@ use mks_logic::port::{
 use mks_logic::replica::shadow::{Findings, Trial};
 use std::collections::BTreeSet;
 
-/// The code of last-write-wins.
+/// The last-write-wins resolver.
 pub const LWW_CODE: ResolverHash = ResolverHash([1; 32]);
-/// The code that keeps all siblings.
+/// The resolver that keeps all siblings.
 pub const KEEP_CODE: ResolverHash = ResolverHash([2; 32]);
 
-/// The code that merges for readers: a merged value is all values, one after the other.
+/// The resolver that merges on reads. The merged value is the concatenation of all siblings.
 pub const UNION_CODE: ResolverHash = ResolverHash([5; 32]);
-/// The code by which owners join values: each number once, in order. A delete is for good.
+/// The resolver that merges on writes. The merged value is the sorted set of all numbers, and a delete is permanent.
 pub const JOIN_CODE: ResolverHash = ResolverHash([6; 32]);
 
-/// The code that shadows the keyspace in runs where code is uploaded. It decides nothing, so it may do anything.
+/// The shadow plugin in runs that upload plugins. Its results are only compared, so it may return anything.
 pub const RIVAL_CODE: ResolverHash = ResolverHash([9; 32]);
-/// All that it says where it shadows a data type.
+/// The result of every call of the shadow plugin as a data type.
 const RIVAL: Bytes = Bytes::from_static(b"rival");
 
-/// The other version of a code: it does the same, and has another hash.
+/// The hash of a plugin's other version, which behaves identically.
 #[must_use]
 pub const fn rebuilt(code: ResolverHash) -> ResolverHash {
     ResolverHash([code.0[0] ^ REBUILT; 32])
 }
 
-/// The first version of a code.
+/// The hash of a plugin's first version.
 const fn first(code: ResolverHash) -> ResolverHash {
     ResolverHash([code.0[0] & !REBUILT; 32])
 }
 
-/// What tells two versions apart.
+/// The bit that distinguishes the hashes of a plugin's two versions.
 const REBUILT: u8 = 0x80;
 
-/// What the resolver of one node does.
+/// The plugins of one node. The variant selects how they behave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Rules {
-    /// It settles.
     #[default]
     Work,
     /// Every call traps.
     Trap,
-    /// Every call runs out of its budget.
+    /// Every call exceeds its budget.
     Budget,
-    /// Every answer names a row that is not there.
+    /// Every result refers to a sibling that does not exist.
     Nonsense,
-    /// One verdict too few.
+    /// Every result lacks one verdict.
     Short,
-    /// It keeps the first write instead of the last: only a mutation does this, and a rival.
+    /// The resolver keeps the earliest write instead of the latest. Only a deliberate bug and the shadow plugin do
+    /// this.
     Wrong,
 }
 
 impl Rules {
-    /// The ways to fail that a node must live with.
+    /// The failures that a node must tolerate.
     pub const FAILURES: [Self; 4] = [Self::Trap, Self::Budget, Self::Nonsense, Self::Short];
 }
 
-/// Asks a rival about a conflict that was settled: it fails in any way, or settles otherwise.
+/// Runs a shadow plugin that fails or disagrees on a resolved conflict, and asserts that the findings are consistent.
 pub fn rehearse(trial: &Trial) {
     let how = trial.bytes() % (1 + Rules::FAILURES.len());
     let rules = Rules::FAILURES.get(how).copied().unwrap_or(Rules::Wrong);
@@ -90,7 +90,7 @@ impl Resolve for Rules {
         match self {
             Self::Work if resolver == KEEP_CODE => Ok(all.map(|_| Verdict::KeepAll).collect()),
             Self::Work | Self::Wrong => Ok(all.map(keep).collect()),
-            Self::Trap => Err(ResolveError::Failed("it was told to trap".into())),
+            Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::Nonsense => Ok(all.map(|i| Verdict::Keep(conflicts.rows(i).len() as u32)).collect()),
             Self::Short => Ok(all.skip(1).map(keep).collect()),
@@ -110,7 +110,7 @@ impl Resolve for Rules {
             Self::Wrong if resolver != UNION_CODE => Ok(Merged::Kept(vec![0])),
             Self::Work if resolver == JOIN_CODE => Ok(joined(siblings)),
             Self::Work | Self::Wrong => Ok(Merged::Value(siblings.values.concat().into())),
-            Self::Trap => Err(ResolveError::Failed("it was told to trap".into())),
+            Self::Trap => Err(ResolveError::Failed("injected trap".into())),
             Self::Budget => Err(ResolveError::Failed("out of budget".into())),
             Self::Nonsense => Ok(Merged::Kept(vec![siblings.values.len() as u32])),
             Self::Short => Ok(Merged::Kept(Vec::new())),
@@ -127,12 +127,12 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl Rules {
-    /// A data type fails as a resolver does; what is nonsense there is none here. `Ok(true)`: it is the rival, and has
-    /// an answer of its own.
+    /// Injects the failures of a data type call, and returns whether `data_type` is the shadow plugin. Invalid verdicts
+    /// do not exist for data types, so only the shadow plugin fails in those modes.
     fn is_rival(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_rival = data_type == RIVAL_CODE;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_rival && self != Self::Wrong);
-        if fails { Err(TypeError::Failed("it was told to".into())) } else { Ok(is_rival) }
+        if fails { Err(TypeError::Failed("injected fault".into())) } else { Ok(is_rival) }
     }
 }
 

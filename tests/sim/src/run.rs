@@ -1,4 +1,4 @@
-//! One run from beginning to end, and the search for the smallest one that fails.
+//! Runs one simulation through all its phases, and shrinks a failing run to a minimal reproduction.
 
 use crate::fault::{Fault, FaultSet};
 use crate::history::Event;
@@ -12,43 +12,41 @@ use mks_logic::model::id::NodeId;
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
-/// Most runs that one search for a smaller failing run may take.
+/// The maximum number of runs that shrinking may try.
 const SHRINK_RUNS_MAX: usize = 200;
 
-/// Something that must never be.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which invariant.
+    /// The name of the invariant.
     pub invariant: &'static str,
-    /// What was seen.
+    /// A description of what the invariant found.
     pub text: String,
-    /// True time, microseconds.
+    /// The true time of the violation.
     pub at_us: u64,
 }
 
-/// What happened in a run, or in many.
+/// Statistics of one run, or the totals of many runs.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Runs.
     pub runs: u64,
-    /// Simulated time, and that part of it in which clients were at work, microseconds.
+    /// Simulated time, without skipped time.
     pub simulated_us: u64,
-    /// See [`Report::simulated_us`].
+    /// The part of the simulated time in which clients sent requests.
     pub load_us: u64,
-    /// Inputs that nodes took.
+    /// The number of inputs that nodes processed.
     pub steps: u64,
-    /// Operations whose replies were good, and those whose were not.
+    /// The number of successful operations.
     pub good: u64,
-    /// See [`Report::good`].
+    /// The number of failed operations.
     pub bad: u64,
-    /// Operations that the history's invariants looked at.
+    /// The number of operations in the checked histories.
     pub checked: u64,
-    /// Faults by class.
+    /// The number of injected faults, by class.
     pub faults: BTreeMap<Fault, u64>,
 }
 
 impl Report {
-    /// Adds another one.
     pub fn add(&mut self, other: &Self) {
         self.runs += other.runs;
         self.simulated_us += other.simulated_us;
@@ -62,24 +60,21 @@ impl Report {
         }
     }
 
-    /// A fault happens.
     pub(crate) fn count(&mut self, fault: Fault) {
         *self.faults.entry(fault).or_default() += 1;
     }
 }
 
-/// How a run ended.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
     /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// What happened.
     pub report: Report,
-    /// See [`crate::trace::Trace`].
+    /// The hash of the trace.
     pub hash: u64,
     /// The last lines of the trace, if they were kept.
     pub lines: Vec<String>,
-    /// What clients did and saw.
     pub history: Vec<Event>,
 }
 
@@ -107,10 +102,10 @@ pub fn run(plan: &Plan, keep: Keep) -> Outcome {
     }
 }
 
-/// How long changes of members may take that were asked for under faults, milliseconds.
+/// The time limit for completing pending moves and restoring corrupt records after the faults end.
 const MOVES_MS_MAX: u64 = 60_000;
 
-/// Clients at work, until they have asked what they may.
+/// Runs the load phase, until the clients have sent all planned requests or the time is up.
 fn load(world: &mut World) {
     let ran_us = |world: &World| world.site.now_us - world.site.leaped_us;
     let end = world.site.plan.load_us;
@@ -121,15 +116,17 @@ fn load(world: &mut World) {
     world.report.load_us = ran_us(world);
 }
 
-/// Once the trouble is over, everything works within a bounded time.
+/// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.heal();
-    // Detectors of failures, streams and deadlines need a moment. Clocks that were ahead need none: writes go on above.
+    // Failure detection, reconnects and deadlines need some time. Clocks that were ahead need none, because new writes
+    // get higher timestamps.
     let settle_ms = DEADLINE_MS + world.site.plan.gossip.announce_period_ms;
     world.advance((settle_ms + 500) * MS);
     let moves = world.site.plan.moves();
     if world.site.plan.faults.has(Fault::BitFlip) {
-        // A look at every record; what that finds is served again when all owners were asked, and asked again.
+        // Wait for one full scrub. The loop below then waits until the corrupt records are restored from the other
+        // owners.
         world.advance(world.site.plan.limits.scrub_period_ms * MS);
     }
     let mends = |site: &Site| {
@@ -151,13 +148,12 @@ fn liveness(world: &mut World) {
             if world.violation.is_some() {
                 return;
             }
-            // What mends owners in the background takes its place at disks whose queues are as short as some plans make
-            // them.
+            // Let background repair drain first, because it can fill the short disk queues of some plans.
             world.advance(20 * MS);
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
             world.ask(node, (Request::new(workload.look(key.clone())), Vec::new()));
             world.advance(20 * MS);
-            // In a causal keyspace, with what the run itself has just seen.
+            // In a causal keyspace, the write carries the context of the preceding read.
             let Known { context, saw } = world.clients.known(i);
             let put = Request { context, ..Request::new(workload.write(key.clone(), value)) };
             let saw = if workload.is_typed() { Vec::new() } else { vec![saw] };
@@ -168,7 +164,7 @@ fn liveness(world: &mut World) {
     }
     world.advance((DEADLINE_MS + 200) * MS);
     if moves || workload.is_merged() {
-        // What nobody acknowledged is owed to nobody who owns its key only since then.
+        // An unacknowledged write leaves no hints for new owners, so only anti-entropy brings it to them.
         world.repair_all(&nodes);
     }
     if workload.is_merged() {
@@ -182,17 +178,18 @@ fn liveness(world: &mut World) {
     }
 }
 
-/// How long the last seal may take, milliseconds, from the second epoch after it.
+/// The time limit for tombstone GC to reach an epoch, counted from the start of the second epoch after it.
 const SEALS_MS_MAX: u64 = 30_000;
 
-/// What is there is sealed, and purged, within a bounded time once two more epochs have begun.
+/// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their
+/// tombstones.
 fn sealing(world: &mut World) {
     let goal = world.site.log.state.epoch;
     while world.site.log.state.epoch.0 < goal.0 + 2 && world.violation.is_none() {
         world.advance(100 * MS);
     }
     world.site.seal_goal = Some(goal);
-    // Where nodes are slow to try anything again, so is this.
+    // Plans with long retry intervals need more time.
     let seals_ms_max = SEALS_MS_MAX.max(50 * world.site.plan.limits.move_retry_ms);
     let until = world.site.now_us + seals_ms_max * MS;
     while world.site.unsealed().is_some() && world.violation.is_none() && world.site.now_us < until {
@@ -200,7 +197,7 @@ fn sealing(world: &mut World) {
     }
 }
 
-/// Looks for the smallest run that fails: fewer nodes, fewer classes of faults, fewer operations.
+/// Searches for the smallest run that still fails: fewer nodes, fewer fault classes, fewer operations.
 #[must_use]
 pub fn shrink(plan: &Plan, begin: &Cuts) -> Cuts {
     let mut best = begin.clone();
@@ -223,7 +220,7 @@ pub fn shrink(plan: &Plan, begin: &Cuts) -> Cuts {
     }
 }
 
-/// Cuts that leave a little less of this plan.
+/// Returns reductions that each make the plan one step smaller.
 fn smaller(plan: &Plan, cuts: &Cuts) -> Vec<Cuts> {
     let mut all = Vec::new();
     let without = |faults: FaultSet| Cuts { without: faults, ..cuts.clone() };

@@ -1,4 +1,4 @@
-//! Epochs that pass, work of disks for seals, and the deliberate bugs about them.
+//! Drives tombstone GC: advances epochs, skips time, runs GC jobs, and injects the deliberate bugs of GC.
 
 use crate::dice::Dice;
 use crate::log::{KEYSPACE, PARTITION_BITS};
@@ -18,11 +18,12 @@ use mks_logic::protocol::message::Message;
 use mks_logic::replica::purge;
 use std::cmp::Reverse;
 
-/// How long an epoch lasts once the trouble is over, microseconds.
+/// The duration of an epoch after the faults have ended.
 const CALM_EPOCH_US: u64 = 1_000 * MS;
 
 impl Site {
-    /// What is not sealed up to the goal, or not purged; `None`: everything is.
+    /// Describes the tombstone GC work that remains before `gc_goal` is reached and purged. Returns `None` if no work
+    /// remains.
     #[must_use]
     pub fn unsealed(&self) -> Option<String> {
         let (state, goal) = (&self.log.state, self.seal_goal?);
@@ -32,7 +33,7 @@ impl Site {
             let nodes = self.present().map(|machine| (machine.id, machine.node.as_ref().map(Node::sealing)));
             let nodes: Vec<_> = nodes.collect();
             return Some(format!(
-                "{partition} is sealed up to {sealed:?} and not {goal}; {closed:?} is closed, it waits for {waits:?}: \
+                "{partition} has the watermark {sealed:?}, below {goal}; {closed:?} is closed, awaiting {waits:?}: \
                  {nodes:?}"
             ));
         }
@@ -49,7 +50,7 @@ impl Site {
 }
 
 impl World {
-    /// The epoch's time is over, until the last ones that the run waits for.
+    /// Advances the epoch and schedules the next advance. Stops when the run has set its goal for tombstone GC.
     pub(crate) fn epoch(&mut self) {
         if self.site.seal_goal.is_some() {
             return;
@@ -61,7 +62,7 @@ impl World {
         self.schedule(pause.max(2 * self.site.plan.lag_us), Event::Epoch);
     }
 
-    /// All clocks go on, and nothing else: whatever was to happen happens so much later.
+    /// Skips time: advances all clocks, and postpones all scheduled events by the same amount.
     pub(crate) fn leap(&mut self, by_us: u64) {
         if self.site.phase != Phase::Safety {
             return;
@@ -84,7 +85,7 @@ impl World {
         }
     }
 
-    /// It lies between two commits, as commits happen in one moment.
+    /// Runs a tombstone GC job. Simulated commits are atomic, so the job never overlaps a commit.
     pub(crate) fn seals(&mut self, id: NodeId, job: SealJob) {
         let mutation = self.site.plan.mutation;
         let outcome = match (mutation, &job.work) {
@@ -95,7 +96,8 @@ impl World {
         self.end_job(id, Job::Seal(job).done(Outcome::Sealed(outcome)));
     }
 
-    /// A disk removes what is closed as soon as its node hears of that.
+    /// For [`Mutation::PurgeEarly`]: purges the tombstones of an epoch as soon as the node sees that the epoch is
+    /// closed.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let seal = self.machine(id).state.closed();
         if self.site.plan.mutation != Some(Mutation::PurgeEarly) || self.machine(id).early >= seal.epoch {
@@ -108,11 +110,12 @@ impl World {
         }
     }
 
-    /// A disk removes tombstones of epochs that are sealed, whenever they were stamped.
+    /// For [`Mutation::EpochAlone`]: purges all tombstones up to the watermark's epoch, whatever their timestamps are.
     fn purge_by_epoch(&mut self, id: NodeId, purge: &Purge) -> SealOutcome {
         let blind = Purge { seal: Mark { clock: Hlc(u64::MAX), ..purge.seal }, ..purge.clone() };
         let outcome = self.seal_work(id, &SealWork::Purge(blind));
-        // The mark that says how far it came is no bug.
+        // Store the correct watermark as the purge's progress, because the bug only concerns the selection of
+        // tombstones.
         let mark = vec![tombstones::mark(purge.partition, purge.seal)];
         if matches!(outcome, SealOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(mark, Durability::Os);
@@ -120,7 +123,7 @@ impl World {
         outcome
     }
 
-    /// A disk takes a late copy that its node refuses.
+    /// For [`Mutation::ClosedTaken`]: stores a late write from a closed epoch, which the node itself refuses.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
         let Message::Write { key, version, past, fresh: false, durability, .. } = message else { return };
         let state = &self.site.machine(id).state;
@@ -147,7 +150,7 @@ impl World {
         self.commit_soon(id);
     }
 
-    /// A node that may be left with something says that it is not.
+    /// For [`Mutation::RidEarly`]: reports that a node has deleted its moved partitions, whether it has or not.
     pub(crate) fn rid_early(&mut self, id: NodeId) {
         let state = &self.site.machine(id).state;
         if self.site.plan.mutation == Some(Mutation::RidEarly) && state.is_leftover(id) && state.change.is_none() {

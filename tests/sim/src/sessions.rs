@@ -1,5 +1,6 @@
-//! Clients with a session token. After each of their requests they also read a key with R = 1 through any node. Those
-//! reads may miss writes of other clients, so they are no part of the history.
+//! Adds session tokens to the clients. After each request, a client also reads a key with R = 1 through a random node.
+//!
+//! These reads may miss the writes of other clients, so the history does not record them.
 
 use crate::clients::Asked;
 use crate::dice::Dice;
@@ -17,28 +18,28 @@ use mks_logic::protocol::session::{KEYS_MAX, Session};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Runs with sessions, percent of those in which the last write wins.
+/// Share of the last-write-wins runs that use sessions.
 const SESSIONS_PERCENT: u64 = 25;
-/// The tickets of the additional reads.
+/// The tickets of the session reads with R = 1.
 pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
 
 /// The sessions of a run.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     dice: Dice,
-    /// By client; empty in runs without sessions.
+    /// Indexed by client; empty in runs without sessions.
     clients: Vec<SessionClient>,
-    /// In the order of their tickets.
+    /// Indexed by ticket, relative to the start of `TICKETS`.
     reads: Vec<SessionRead>,
 }
 
-/// A token, and beside it a plain model of what it promises.
+/// A client's session token, and a reference model of what the token guarantees.
 #[derive(Clone, Debug, Default)]
 struct SessionClient {
     token: Session,
-    /// The last keys with the latest timestamp seen, the most recent key first.
+    /// The most recently used keys, newest first, each with the latest timestamp that the client has seen.
     recent: Vec<(Key, Hlc)>,
-    /// Writes that a quorum of owners has for good.
+    /// The client's writes that a quorum of owners has stored durably.
     durable: BTreeMap<Key, Hlc>,
 }
 
@@ -46,11 +47,10 @@ struct SessionClient {
 #[derive(Clone, Debug)]
 pub struct SessionRead {
     client: usize,
-    /// The key that is read.
     pub key: Key,
-    /// The timestamp that the session promises.
+    /// The lowest timestamp that the read may return.
     pub promised: Hlc,
-    /// When the read began, every node knew that this timestamp is sealed.
+    /// When the read began, the GC watermark on every node covered `promised`.
     pub was_sealed: bool,
 }
 
@@ -97,7 +97,7 @@ impl SessionClient {
 }
 
 impl World {
-    /// Notes the reply to a client's request in its session, and starts a read of that session.
+    /// Records a reply in the client's session, and starts a read with the session's token.
     pub(crate) fn continue_session(&mut self, asked: &Asked, answers: &[(usize, Reply)]) {
         let (site, Sessions { dice, clients, reads }) = (&self.site, &mut self.sessions);
         let Some(client) = asked.client.filter(|_| !clients.is_empty()) else { return };

@@ -1,4 +1,4 @@
-//! Everything of a run that invariants may look at.
+//! The state of a run that invariants can inspect.
 
 use crate::dice::Dice;
 use crate::history::History;
@@ -12,93 +12,90 @@ use mks_logic::node::Node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Where a run is.
+/// The phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// Load under faults.
+    /// Clients send requests while faults are injected.
     Safety,
-    /// Faults are over.
+    /// Faults have ended, and the cluster recovers.
     Settling,
-    /// Everything must work.
+    /// All requests must succeed.
     Liveness,
 }
 
-/// Everything that invariants may look at.
+/// The state of a run that invariants can inspect.
 #[derive(Debug)]
 pub struct Site {
-    /// True time, microseconds.
+    /// Simulated true time, in microseconds.
     pub now_us: u64,
-    /// What the run is made of.
     pub plan: Plan,
-    /// Where it is.
     pub phase: Phase,
-    /// By node id, from 1.
+    /// Indexed by node id minus 1.
     pub machines: Vec<Machine>,
     /// The epoch log.
     pub log: Log,
-    /// The state in which the run began.
+    /// The cluster state at the start of the run.
     pub birth: Arc<State>,
-    /// All keys of the run.
+    /// All keys that the workload uses.
     pub keys: Vec<Key>,
-    /// What clients did and saw.
     pub history: History,
-    /// Requests without a reply.
+    /// The number of requests without a reply at the end of the run.
     pub waiting: usize,
-    /// Watchers that did not catch up after the faults.
+    /// The number of watchers that did not catch up after the faults.
     pub watchers_behind: usize,
-    /// A machine was lost for good, or declared so.
+    /// A member was declared dead, so the data on its disk counts as lost.
     pub buried: bool,
-    /// Several clocks were far ahead, as some node may still believe.
+    /// The clocks of several machines have been far ahead. Some nodes may not have noticed the correction.
     pub many_ahead: bool,
-    /// The least W that the keyspace has had.
+    /// The lowest W that a keyspace of the workload has had.
     pub w_least: u8,
-    /// That part of the time in which nothing happened, microseconds.
+    /// The part of `now_us` that was skipped without any event.
     pub leaped_us: u64,
-    /// The latest stamp of a tombstone that was purged, by the position of its key.
+    /// The timestamp of the latest purged tombstone, by index into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// The epoch up to which everything must be sealed in the end.
+    /// The epoch that the GC watermark of every partition must reach at the end of the run.
     pub seal_goal: Option<Epoch>,
-    /// When faults were over; `u64::MAX` before.
+    /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
-    /// When all nodes were asked for all keys at the end, where they are; `u64::MAX` before.
+    /// The time at which the final reads of every key through every node began; `u64::MAX` until then.
     pub last_looks_us: u64,
 }
 
 impl Site {
-    /// Who owns a key, in any table, as the epoch log has it now.
+    /// The owners of a key in the latest state of the epoch log. During a move, these are the old and the new owners.
     #[must_use]
     pub fn owners(&self, key: &Key) -> Vec<NodeId> {
         let state = &self.log.state;
         state.tables(key.place(state.partition_bits).partition, key.keyspace).all()
     }
 
-    /// Whether a write of the key at that position was settled by a tombstone that is purged.
+    /// Whether a purged tombstone supersedes the write with timestamp `written`. `key` is an index into `keys`.
     #[must_use]
     pub fn is_purged(&self, key: usize, written: Hlc) -> bool {
         self.purged.get(&key).is_some_and(|purged| written <= *purged)
     }
 
-    /// Machines that are not off for good.
+    /// The machines that are in service, including crashed machines that will restart.
     pub fn present(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| !machine.gone)
     }
 
-    /// A random running node of the present release.
+    /// Picks a running node that has the current release.
     pub(crate) fn any_upgraded(&self, dice: &mut Dice) -> Option<NodeId> {
         let upgraded = self.present().filter(|machine| machine.node.is_some() && machine.level > 0);
         let nodes: Vec<NodeId> = upgraded.map(|machine| machine.id).collect();
         (!nodes.is_empty()).then(|| dice.pick(&nodes))
     }
 
-    /// What is asked for of the members is done, everywhere; or what is not.
+    /// Checks that all requested membership changes and all moves are complete on every node.
     ///
     /// # Errors
-    /// Who or what it waits for.
+    /// Describes the change or the node that is still pending.
     pub fn settled(&self) -> Result<(), String> {
         let state = &self.log.state;
         if state.change.is_some() || state.is_unsettled() || !state.wanted.is_empty() {
             return Err(format!(
-                "{:?} is under way, of {} wishes {} are done, and {:?} is wanted",
+                "{:?} is in progress, of {} requested changes {} are complete, and {:?} is wanted",
                 state.change, state.asked, state.settled, state.wanted
             ));
         }
@@ -106,11 +103,11 @@ impl Site {
             return Err(format!("{node} is still {}", member.standing.name()));
         }
         if let Some(machine) = self.present().find(|machine| state.removed.contains_key(&machine.id)) {
-            return Err(format!("{} has not heard that it is no member any more", machine.id));
+            return Err(format!("{} has not applied its own removal", machine.id));
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // Entries of other kinds come all the time.
+            // Compare only the membership changes, because other entries are appended all the time.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
                 return Err(format!("{} still moves {moves:?}", machine.id));
@@ -119,7 +116,6 @@ impl Site {
         Ok(())
     }
 
-    /// One machine.
     #[must_use]
     pub fn machine(&self, id: NodeId) -> &Machine {
         &self.machines[id.0 as usize - 1]

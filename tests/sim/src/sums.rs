@@ -1,24 +1,24 @@
-//! The sums over a process's records, as its threads share them.
+//! The anti-entropy digests of a simulated process.
 
 use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Store, StoreError};
 use std::sync::{Mutex, PoisonError};
 
-/// [`DigestTable`] behind a lock.
+/// A [`DigestTable`] behind a lock.
 #[derive(Debug, Default)]
 pub struct Sums(Mutex<DigestTable>);
 
 impl Sums {
-    /// What lies in `store`, as at every start of a process.
+    /// Loads the digests from `store`, as a process does at every start.
     ///
     /// # Errors
-    /// When the store can't read or write.
+    /// If the store fails to read or write.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
         DigestTable::open(store, keyspaces).map(|table| Self(Mutex::new(table)))
     }
 
-    /// Copies per keyspace, as the epoch log has them now.
+    /// Updates the replication factor of each keyspace.
     pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.with_digests(|table| table.learn(keyspaces));
     }

@@ -1,21 +1,20 @@
-//! What happened, for people and for those who compare two runs.
+//! Records a human-readable trace of a run, and a hash of the trace for comparing two runs.
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// How much is kept.
+/// How much of the trace is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Keep {
-    /// Nothing: fast.
+    /// The fastest setting.
     #[default]
     Nothing,
-    /// A hash of every line.
+    /// Only a hash of all lines.
     Hash,
-    /// The last lines, and the hash.
+    /// The hash, and up to this number of the last lines.
     Lines(usize),
 }
 
-/// See the module's own words.
 #[derive(Debug, Default)]
 pub struct Trace {
     keep: Keep,
@@ -25,13 +24,12 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A trace that keeps so much.
     #[must_use]
     pub fn new(keep: Keep) -> Self {
         Self { keep, ..Self::default() }
     }
 
-    /// Adds a line, which is only made where it is kept.
+    /// Appends a line. `line` is not called if nothing is recorded.
     pub fn line(&mut self, at_us: u64, line: impl FnOnce() -> String) {
         if self.keep == Keep::Nothing {
             return;
@@ -46,14 +44,14 @@ impl Trace {
         }
     }
 
-    /// Equal for equal runs.
+    /// The hash of all lines, which is equal for identical runs.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash.finish()
     }
 }
 
-/// What is the same on every line is left out.
+/// Shortens a line by removing default values and repeated prefixes.
 fn short(line: &str) -> String {
     const NOISE: [(&str, &str); 11] = [
         ("Key { keyspace: k2, partition_key: b", ""),
@@ -71,7 +69,8 @@ fn short(line: &str) -> String {
     without_zeros(&NOISE.iter().fold(line.to_owned(), |line, (long, short)| line.replace(long, short)))
 }
 
-/// Sums of a thousand buckets, of which a short run fills a few.
+/// Replaces long runs of zeros with their count. Digest lists have about 1,000 buckets, and a short run fills only a
+/// few.
 fn without_zeros(line: &str) -> String {
     const ZERO: &str = "0, ";
     let mut short = String::with_capacity(line.len());
@@ -88,8 +87,8 @@ fn without_zeros(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn long_rows_of_zeros_are_counted() {
-        let line = format!("Sums([7, {}5, {}0])", "0, ".repeat(9), "0, ".repeat(3));
-        assert_eq!(super::without_zeros(&line), "Sums([7, 9 zeros, 5, 0, 0, 0, 0])");
+    fn long_runs_of_zeros_are_replaced_by_their_count() {
+        let line = format!("Digests([7, {}5, {}0])", "0, ".repeat(9), "0, ".repeat(3));
+        assert_eq!(super::without_zeros(&line), "Digests([7, 9 zeros, 5, 0, 0, 0, 0])");
     }
 }

@@ -1,4 +1,4 @@
-//! Faults as they happen: each class has dice and a rhythm of its own.
+//! Fault injection: starts and ends faults. Each fault class has its own random number generator and schedule.
 
 use crate::disk::Trouble;
 use crate::fault::Fault;
@@ -14,36 +14,35 @@ use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use std::sync::Arc;
 
-/// How a fault ends.
+/// The scheduled end of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// This way is open again.
+    /// Ends one cut of the link from the first node to the second.
     Uncut(NodeId, NodeId),
-    /// And as fast as before.
+    /// The link has its normal speed again.
     Unslow(NodeId, NodeId),
-    /// The disk works.
+    /// The disk stops failing.
     Mend(NodeId),
-    /// And as fast as before.
+    /// The disk has its normal speed again.
     Hurry(NodeId),
-    /// The resolver works.
+    /// The node's resolver works again.
     Settle(NodeId),
-    /// The code of the keyspace may run.
+    /// The keyspace's plugin is released from quarantine.
     Release,
-    /// All processes end, and start again.
+    /// All processes crash and restart.
     RestartAll,
-    /// The clock is set back.
+    /// The wall clock, which was far ahead, is corrected.
     SetRight(NodeId),
 }
 
-/// A day, microseconds.
 const DAY_US: u64 = 86_400_000 * MS;
-/// Longest time that a machine is off, days.
+/// The longest time that a machine is off.
 const AWAY_DAYS_MAX: u64 = 30;
-/// Farthest jump of a clock, milliseconds.
+/// The largest jump of a wall clock.
 const JUMP_MS: u64 = 10_000;
 
 impl World {
-    /// The next fault of this class.
+    /// Injects a fault of this class, and schedules the next fault of the class.
     pub(crate) fn fault(&mut self, fault: Fault) {
         if self.site.phase != Phase::Safety {
             return;
@@ -60,7 +59,7 @@ impl World {
         let number = dice.draw();
         let load_us = self.site.plan.load_us;
         let pause = match (fault, self.site.plan.workload) {
-            // Between two changes something should be sealed.
+            // Leave time for the GC watermark to advance between two changes.
             (Fault::Members | Fault::Copies, Kind::Graves) => load_us / 10 + number % (load_us / 3),
             (Fault::Releases, _) => load_us / 30 + number % (load_us / 15),
             (Fault::Members | Fault::Copies, _) => load_us / 40 + number % (load_us / 10),
@@ -73,7 +72,7 @@ impl World {
     }
 
     fn quarantine(&mut self, node: NodeId, lasts: u64, number: u64) {
-        let (plugin, reason) = (self.site.log.code(), "it was told to".into());
+        let (plugin, reason) = (self.site.log.code(), "injected fault".into());
         self.propose(Entry::QuarantinePlugin { plugin, node, reason });
         self.propose(shadow(number.is_multiple_of(2)));
         self.schedule(lasts, Event::End(End::Release));
@@ -105,9 +104,9 @@ impl World {
             Fault::Pause => self.machine(a).paused_until = now_us + lasts,
             Fault::DiskFull | Fault::DiskError => {
                 let trouble = match (fault, number % 2) {
-                    (Fault::DiskFull, _) => Trouble::Changes(StoreError::Full("no room".into())),
-                    (_, 0) => Trouble::Changes(StoreError::Io("it was told to".into())),
-                    _ => Trouble::Everything(StoreError::Io("it was told to".into())),
+                    (Fault::DiskFull, _) => Trouble::Changes(StoreError::Full("no free space".into())),
+                    (_, 0) => Trouble::Changes(StoreError::Io("injected fault".into())),
+                    _ => Trouble::Everything(StoreError::Io("injected fault".into())),
                 };
                 self.machine(a).disk.trouble(trouble);
                 self.schedule(lasts, Event::End(End::Mend(a)));
@@ -117,8 +116,8 @@ impl World {
                 self.schedule(lasts, Event::End(End::Hurry(a)));
             }
             Fault::DiskSync => self.machine(a).disk.trouble(Trouble::Sync(number.is_multiple_of(2))),
-            // One at a time, and none while a mended record may still lack a write that another disk holds alone: what
-            // W disks lost is lost.
+            // Corrupt one record at a time, and wait until anti-entropy has checked the restored record. Otherwise all
+            // W copies of an acknowledged write could be destroyed.
             Fault::BitFlip if self.site.present().any(|machine| !machine.disk.is_whole()) => {}
             Fault::BitFlip => drop(self.machine(a).disk.flip(number)),
             Fault::Jump => {
@@ -146,12 +145,12 @@ impl World {
             Fault::Restart => self.restart_all(lasts / 2),
             Fault::Drop => self.trial(number),
             Fault::Access => self.administer(number),
-            // Rates: they are there from the beginning.
+            // These faults are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
         }
     }
 
-    /// An operator wants something of the members, or somebody who may join is switched on.
+    /// Requests a random membership change, or starts a spare machine that can join.
     fn members(&mut self, number: u64) {
         let state = Arc::clone(&self.site.log.state);
         let of = |standing| {
@@ -182,18 +181,18 @@ impl World {
         }
     }
 
-    /// An operator wants another number of copies, with the usual quorums, or other quorums of those that there are. A
-    /// single copy is lost with its disk.
+    /// Changes N and uses the default quorums, or changes only R and W. N stays above 1 in runs in which a disk can
+    /// lose data.
     fn recopy(&mut self, number: u64) {
         let (state, faults) = (&self.site.log.state, self.site.plan.faults);
         let which = if self.site.plan.neighbour && number >> 50 & 1 == 1 { NEIGHBOUR } else { KEYSPACE };
         let Some(keyspace) = state.keyspaces.get(&which) else { return };
         let least = if faults.has(Fault::Members) || faults.has(Fault::BitFlip) { 2 } else { 1 };
         let Copies { n, r, w } = if number >> 32 & 7 == 0 && state.change.is_some() {
-            // What was asked for before is not wanted any more.
+            // Cancel the pending change by requesting the current settings.
             keyspace.copies()
         } else if number >> 32 & 3 == 0 {
-            // Writes meet as well, or clocks alone would decide between them.
+            // Write quorums must also overlap each other, or only clocks would order the writes.
             let n = u64::from(keyspace.n);
             let w = n / 2 + 1 + (number >> 34) % (n - n / 2);
             let r = n + 1 - w + (number >> 44) % w;
@@ -205,8 +204,8 @@ impl World {
         self.propose(Entry::AlterKeyspace { keyspace });
     }
 
-    /// A machine is lost for good, or taken for that: what its disk held counts as lost. Once in a run, and not where
-    /// another disk loses something as well: what as many disks as W lose is lost.
+    /// Returns a request that declares a member dead, so that its data counts as lost. This happens at most once in a
+    /// run, and never with bit flips. Otherwise all W copies of a write could be lost.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<Wish> {
         let faults = self.site.plan.faults;
         let node = gone.filter(|_| !self.site.buried && !faults.has(Fault::BitFlip))?;
@@ -222,7 +221,8 @@ impl World {
         Some(wish)
     }
 
-    /// A machine is off for as long as the plan says. In half of the runs its node is declared dead meanwhile.
+    /// Switches a machine off for the planned `away_us`. In half of the runs, its node is declared dead in the
+    /// meantime.
     pub(crate) fn away(&mut self) {
         let away_us = self.site.plan.away_us;
         let number = self.fault_dice[Fault::Away as usize].draw();
@@ -237,7 +237,7 @@ impl World {
         }
     }
 
-    /// All links stop one by one, and come back one by one in another order.
+    /// Cuts about 70 % of the links one by one, and restores them in a different order.
     fn swizzle(&mut self, lasts: u64) {
         for (x, y) in self.net.pairs() {
             let dice = &mut self.fault_dice[Fault::Swizzle as usize];
@@ -249,7 +249,8 @@ impl World {
         }
     }
 
-    /// Nothing passes this way for a while. Some streams break at once, the others only hold what is sent.
+    /// Cuts a link in one direction for `lasts` microseconds. Half of the cuts break the stream; the others buffer its
+    /// frames.
     pub(crate) fn cut(&mut self, from: NodeId, to: NodeId, lasts: u64, number: u64) {
         self.net.stream(from, to).cuts += 1;
         if number.is_multiple_of(2) {
@@ -258,7 +259,6 @@ impl World {
         self.schedule(lasts, Event::End(End::Uncut(from, to)));
     }
 
-    /// A fault is over.
     pub(crate) fn over(&mut self, end: End) {
         match end {
             End::Uncut(from, to) => {
@@ -283,7 +283,7 @@ impl World {
         }
     }
 
-    /// Ends all trouble: nodes run, ways are open, disks are whole, clocks nearly right.
+    /// Ends all faults: restarts crashed nodes, restores links and disks, and limits clock skew to 100 ms.
     pub(crate) fn heal(&mut self) {
         self.site.phase = Phase::Settling;
         self.site.healed_us = self.site.now_us;

@@ -1,37 +1,35 @@
-//! Native stand-ins for two data types, which show more than the real ones: a counter that names the operations that it
-//! counted, and a set.
+//! Native mocks of two CRDTs: a counter that lists the operations that it counted, and an observed-remove set. Their
+//! views reveal more than those of the real plugins, so the invariants can check each operation.
 //!
-//! Both count on what data types may count on: that a state holds all that the same actor did to it before. A counter
-//! merges an actor's count by the higher one, a set takes an add that was heard of and is not there for removed.
+//! Both rely on a guarantee of the host: a state contains all earlier operations of the same actor. The counter merges
+//! by keeping each actor's longer list. The set treats an add that a state has seen, but does not contain, as removed.
 
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The code of the counter.
 pub const COUNTER_CODE: ResolverHash = ResolverHash([3; 32]);
-/// The code of the set.
 pub const SET_CODE: ResolverHash = ResolverHash([4; 32]);
 
-/// Node and incarnation.
+/// A node id and an incarnation.
 type Actor = (u64, u64);
 
-/// Operations of one actor in order; of two such lists the longer one stands.
+/// The operations of each actor, in order. A merge keeps the longer list.
 #[derive(Default)]
 struct Counter(BTreeMap<Actor, Vec<u64>>);
 
-/// Elements with the dots of their adds, and the last dot of each actor that was heard of.
+/// The elements with the dots of their adds, and a version vector with the latest add of each actor.
 #[derive(Default)]
 struct Set {
     elements: BTreeSet<(u64, Actor, u64)>,
     heard: BTreeMap<Actor, u64>,
 }
 
-/// Does what a data type does.
+/// Joins `states` and applies an operation to the result.
 ///
 /// # Errors
-/// When the code is neither, or a state is none.
+/// If a state or the operation is malformed.
 pub fn apply(code: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -> Result<NewState, TypeError> {
     let actor = (dot.node.0, dot.incarnation.0);
     let state = if code == COUNTER_CODE {
@@ -53,18 +51,18 @@ pub fn apply(code: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -
     Ok(NewState { state, reply: None })
 }
 
-/// The join of states.
+/// Merges states into one state.
 ///
 /// # Errors
-/// As [`apply`].
+/// If a state is malformed.
 pub fn join(code: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
     if code == COUNTER_CODE { Ok(Counter::join(states)?.bytes()) } else { Ok(Set::join(states)?.bytes()) }
 }
 
-/// All operations that a counter counted, or all elements of a set, eight bytes each.
+/// Returns all operations of a counter, or all elements of a set, as eight bytes each.
 ///
 /// # Errors
-/// As [`apply`].
+/// If a state is malformed.
 pub fn view(code: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
     let shown: Vec<u64> = if code == COUNTER_CODE {
         Counter::join(states)?.0.into_values().flatten().collect()
@@ -142,7 +140,7 @@ impl Set {
 }
 
 fn malformed() -> TypeError {
-    TypeError::Failed("that is no state, or no operation".into())
+    TypeError::Failed("malformed state or operation".into())
 }
 
 fn number(bytes: &[u8]) -> Result<u64, TypeError> {

@@ -1,6 +1,7 @@
-//! Clients that watch a keyspace, a partition or a partition key, and keep a copy of its keys. They change nodes, lose
-//! their connection, and resume with their last token. After the faults each copy counts as a quorum read, so all
-//! invariants about reads check it.
+//! Simulates clients that watch a keyspace, a partition or a partition key, and keep a copy of the watched keys.
+//!
+//! Watchers switch nodes, lose their connection, and resume with their last token. After the faults, each copy is
+//! recorded as a quorum read, so all invariants about reads check the copy.
 
 use crate::dice::Dice;
 use crate::fault::Fault;
@@ -22,7 +23,7 @@ use mks_logic::protocol::watch::{Cursor, Poll, Polled, Since};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Runs with watchers, percent of those that can have some.
+/// Share of the eligible runs that have watchers.
 const WATCHED_PERCENT: u64 = 30;
 const WATCHERS: usize = 3;
 /// The tickets of polls.
@@ -31,7 +32,8 @@ pub(crate) const TICKETS: Range<u64> = 1 << 61..1 << 62;
 const CATCH_UP_MS: u64 = 20_000;
 
 impl Plan {
-    /// Gives some seeds watchers. A copy keeps the siblings that a failing resolver showed, so those seeds have none.
+    /// Adds watchers to some seeds. Seeds with resolver faults get none, because a copy would keep the unresolved
+    /// siblings.
     pub(crate) fn watchers(mut self) -> Self {
         let mut dice = Dice::new(self.seed, part::WATCHERS);
         let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
@@ -203,7 +205,8 @@ impl World {
         }
     }
 
-    /// Lets the owners converge and the watchers catch up. Then each copy is checked as the answers to ranges.
+    /// Lets the owners converge and the watchers catch up. Then checks each watcher's copy as if it were the reply to a
+    /// scan.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
         if self.watchers.is_empty() || self.site.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();

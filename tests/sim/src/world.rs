@@ -1,4 +1,4 @@
-//! The loop: timed inputs in order, nodes that take them, effects that are carried out.
+//! The discrete-event loop: runs events in time order, passes inputs to nodes, and executes their effects.
 
 use crate::clients::Clients;
 use crate::dice::Dice;
@@ -30,19 +30,19 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
-/// What will happen.
+/// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(crate) enum Event {
     Arrive {
         from: NodeId,
         to: NodeId,
         connection: u32,
-        /// The process that was there when it was sent.
+        /// The boot id of the receiver at the time of sending.
         opening: u128,
         clock: Clocks,
         frame: Frame,
     },
-    /// What was lost, for all that its sender knows.
+    /// A write arrives long after its stream broke.
     Late {
         from: NodeId,
         to: NodeId,
@@ -50,6 +50,7 @@ pub(crate) enum Event {
         clock: Clocks,
         message: Box<Message>,
     },
+    /// The sender notices that its stream broke.
     Broken {
         from: NodeId,
         to: NodeId,
@@ -70,31 +71,36 @@ pub(crate) enum Event {
         opening: u128,
         what: Local,
     },
+    /// A node receives the entries of the epoch log before the index `upto`.
     Deliver {
         node: NodeId,
         upto: usize,
     },
     Propose(Box<Entry>),
+    /// The leader of the epoch log proposes the entry that is due.
     Lead,
+    /// Every stream sends a heartbeat.
     Idle,
+    /// The client with this index sends its next request.
     Client(usize),
-    /// The watcher that still has this ticket polls.
+    /// The watcher with this ticket sends a poll, unless the ticket was cancelled.
     Poll(Ticket),
     Start {
         node: NodeId,
     },
     Fault(Fault),
-    /// The epoch's time is over.
+    /// The epoch timer fires.
     Epoch,
-    /// All clocks go on by so much, and nothing else does.
+    /// All clocks skip this many microseconds, in which nothing happens.
     Leap(u64),
-    /// A machine is switched off for long.
+    /// One machine is switched off for [`Plan::away_us`].
     Away,
+    /// Cuts a link: sender, receiver, duration in microseconds, and a random number.
     Cut(NodeId, NodeId, u64, u64),
     End(End),
 }
 
-/// Something for one process, if it still is that one.
+/// An event for one process. The event is dropped if the process has crashed in the meantime.
 #[derive(Debug)]
 pub(crate) enum Local {
     Commit,
@@ -130,7 +136,7 @@ impl Ord for Timed {
     }
 }
 
-/// A key of the other keyspace in the same partition.
+/// Returns a key of the second keyspace that is in the same partition as `key`.
 fn beside(key: &Key) -> Key {
     let partition = key.place(PARTITION_BITS).partition;
     let name = |i: u64| [&key.partition_key, format!(" beside {i}").as_bytes()].concat().into();
@@ -138,18 +144,14 @@ fn beside(key: &Key) -> Key {
     (0..).map(other).find(|other| other.place(PARTITION_BITS).partition == partition).unwrap_or_else(|| key.clone())
 }
 
-/// See the module's own words.
+/// One simulation run: the cluster, its clients, the event queue and the invariants.
 #[expect(missing_debug_implementations, reason = "it holds invariants of all kinds")]
 pub struct World {
-    /// What is there.
     pub site: Site,
-    /// Who asks.
     pub clients: Clients,
-    /// What happened, in figures.
     pub report: Report,
-    /// What happened, in lines.
     pub trace: Trace,
-    /// The first violation: the run ends with it.
+    /// The first violation, which ends the run.
     pub violation: Option<Violation>,
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
@@ -164,7 +166,7 @@ pub struct World {
 }
 
 impl World {
-    /// A formed cluster whose processes have just started.
+    /// Creates a formed cluster whose processes have just started.
     #[must_use]
     pub fn new(plan: Plan, keep: Keep) -> Self {
         let birth = log::begin(&plan);
@@ -263,19 +265,19 @@ impl World {
         }
     }
 
-    /// The resolver of a node that nothing is wrong with.
+    /// The plugins of a node that has no injected fault.
     pub(crate) fn healthy(&self, id: NodeId) -> Rules {
         let wrong = self.site.plan.mutation == Some(Mutation::WrongWinner) && id == NodeId(1);
         if wrong { Rules::Wrong } else { Rules::Work }
     }
 
-    /// Clients may ask nothing more, and have all their answers.
+    /// Whether the clients have sent all planned requests and received all replies.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
         self.clients.asked >= self.site.plan.operations && self.clients.waiting() == 0
     }
 
-    /// Lets time pass, up to the first violation.
+    /// Runs the simulation for `for_us` microseconds, or until the first violation.
     pub fn advance(&mut self, for_us: u64) {
         let end = self.site.now_us + for_us;
         self.advance_while(end, |_| true);
@@ -304,7 +306,7 @@ impl World {
         }
     }
 
-    /// Lets each of these nodes compare all its partitions with their other owners, twice.
+    /// Runs anti-entropy twice on each of `nodes`, for all its partitions.
     pub(crate) fn repair_all(&mut self, nodes: &[NodeId]) {
         for node in nodes.iter().chain(nodes) {
             self.step(*node, Input::Repair { partition: None });
@@ -312,7 +314,8 @@ impl World {
         }
     }
 
-    /// Asks one node and waits for the reply. With the request goes what the writer of each of its parts has seen.
+    /// Sends a request to a node and waits for the reply. `observed` has the values that the writer of each part has
+    /// seen.
     pub fn ask(&mut self, node: NodeId, (request, saw): (Request, Vec<Saw>)) {
         let ticket = self.clients.ask(None, node, (request.clone(), saw), &mut self.site);
         self.step(node, Input::Client { ticket, request });
@@ -320,14 +323,14 @@ impl World {
         self.advance_while(end, |world| world.clients.waits(ticket));
     }
 
-    /// Everybody has had time to hand over what they keep for others; nothing new was asked.
+    /// Checks the invariants after recovery: nodes have had time to deliver their hints, and no new request was sent.
     pub fn settled(&mut self) {
         if self.violation.is_none() {
             self.check(|invariant, site| invariant.settled(site));
         }
     }
 
-    /// The last look.
+    /// Checks the invariants at the end of the run.
     pub fn end(&mut self) {
         self.site.waiting = self.clients.waiting();
         if self.violation.is_some() {
@@ -437,7 +440,7 @@ impl World {
         }
     }
 
-    /// One node takes one input.
+    /// Passes one input to a node, checks the invariants, and executes the node's effects.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let now_us = self.site.now_us;
         if self.site.machine(id).node.is_some() {
@@ -452,7 +455,7 @@ impl World {
         node.step(now, input, &machine.rules, &mut effects);
         let late = if self.site.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
         let next = node.next_wake();
-        // A wake that is due already comes next: time never stands still for it.
+        // An overdue tick is scheduled for the current time, so that simulated time never goes back.
         machine.wake_us = next.map_or(u64::MAX, |mono| (machine.when(mono) + late).max(now_us));
         self.check(|invariant, site| invariant.stepped(site, id, &effects));
         for effect in effects.drain(..) {
@@ -484,13 +487,14 @@ impl World {
         }
     }
 
-    /// The pump ends the process once it hears of it; the answers before that may still get out.
+    /// Crashes the process shortly after `delay`, as the real event loop does after a fatal store error. Earlier
+    /// replies may still be sent.
     pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
         let after = self.dice.between(delay, delay + 5 * MS);
         self.local(id, after, Local::Die);
     }
 
-    /// A node wants an entry in the epoch log. Some get lost on their way to the leader.
+    /// Proposes a node's entry to the epoch log. 10 % of these proposals are lost on the way to the leader.
     fn asked_for(&mut self, entry: Entry) {
         if self.dice.chance(10) {
             return;

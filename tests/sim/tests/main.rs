@@ -1,17 +1,18 @@
-//! The simulator as a test: kept seeds, fresh seeds, and the proofs that it is deterministic and that it bites.
+//! Runs the simulator on regression seeds, fixed seeds and fresh seeds. Also tests that the simulator is deterministic
+//! and catches every deliberate bug.
 
 use mks_tests_sim::mutation::Mutation;
 use mks_tests_sim::plan::{Cuts, Plan};
 use mks_tests_sim::run::{Report, run, shrink};
 use mks_tests_sim::trace::Keep;
 
-/// Seeds that each test run goes through; `SIM_FIXED_SEEDS` names another number.
+/// The number of fixed seeds in each test run. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
-/// Seeds that no other commit has; `SIM_SEEDS` asks for more.
+/// The number of seeds that depend on the commit. `SIM_SEEDS` overrides it.
 const FRESH: u64 = 2_000;
-/// A mutation that so many seeds do not show is not caught.
+/// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
-/// Mutations that few seeds show, each with a seed that is tried first. The test prints the seed that caught each one.
+/// Deliberate bugs that few seeds catch, each with a seed to try first. The test prints the seed that caught each bug.
 const RARE: [(&str, u64); 6] = [
     ("hint-dropped-early", 1_619),
     ("rid-early", 845),
@@ -26,8 +27,8 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{name}={text:?}: {error}")))
 }
 
-/// Where the fresh seeds begin. Each commit has its own, so that whoever tests it runs the same ones and sees what
-/// others saw; outside of a repository the clock says.
+/// The first fresh seed. It is derived from the commit, so all test runs of a commit use the same seeds. Outside a git
+/// repository, it is derived from the clock.
 fn fresh() -> u64 {
     let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
     let commit =
@@ -35,7 +36,7 @@ fn fresh() -> u64 {
     commit.unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())) << 24
 }
 
-/// Runs a plan; a violation is shrunk and ends the test.
+/// Runs a plan. On a violation, shrinks the run and panics with its trace.
 fn must_hold(plan: &Plan, cuts: &Cuts) -> Report {
     let outcome = run(&plan.clone().cut(cuts), Keep::Nothing);
     let Some(violation) = outcome.violation else { return outcome.report };
@@ -44,25 +45,25 @@ fn must_hold(plan: &Plan, cuts: &Cuts) -> Report {
     panic!("{violation:#?}\n{}\nagain: {}", again.lines.join("\n"), plan.line(&small));
 }
 
-/// A line of seeds.txt.
+/// Parses a line of `seeds.txt`.
 fn kept(line: &str) -> (Plan, Cuts) {
     let words: Vec<&str> = line.split_whitespace().collect();
     let value = |name: &str| words.iter().position(|word| *word == name).and_then(|at| words.get(at + 1)).copied();
     let number = |name: &str| value(name).map(|text| text.parse().unwrap_or_else(|error| panic!("{line}: {error}")));
     let without = value("--without").unwrap_or_default().parse().unwrap_or_else(|error| panic!("{line}: {error}"));
     let cuts = Cuts { nodes: number("--nodes"), operations: number("--operations"), without };
-    (Plan::draw(number("--seed").expect("a kept line names its seed")), cuts)
+    (Plan::draw(number("--seed").expect("each line of seeds.txt has --seed")), cuts)
 }
 
 #[test]
-fn kept_seeds_stay_mended() {
+fn regression_seeds_hold() {
     let lines = include_str!("../seeds.txt").lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     for (plan, cuts) in lines.map(kept) {
         must_hold(&plan, &cuts);
     }
 }
 
-/// Runs `count` seeds from `from` on, on all cores.
+/// Runs `count` seeds, starting at `from`, on all cores.
 fn all_hold(from: u64, count: u64) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share = |first: u64| -> Vec<Report> {
@@ -76,10 +77,10 @@ fn all_hold(from: u64, count: u64) {
         }
     });
     println!("{} seeds from {from}: {} operations, {} good replies", total.runs, total.checked, total.good);
-    assert!(total.good > 50 * total.runs, "only {} good replies: too much trouble to see anything", total.good);
+    assert!(total.good > 50 * total.runs, "only {} good replies: the faults leave too little to check", total.good);
 }
 
-/// `SEED=7 cargo test -p mks-tests-sim` runs that seed alone and shows what happened.
+/// `SEED=7 cargo test -p mks-tests-sim` runs only that seed and prints its trace.
 #[test]
 fn fixed_seeds_hold() {
     if let Some(seed) = number("SEED") {
@@ -122,7 +123,7 @@ fn every_deliberate_bug_is_caught() {
 }
 
 #[test]
-fn a_failing_run_is_cut_down() {
+fn a_failing_run_is_shrunk() {
     let plan = Plan::draw(1).with(Mutation::ReplyTwice);
     let cuts = shrink(&plan, &Cuts::default());
     let small = plan.clone().cut(&cuts);
@@ -130,11 +131,11 @@ fn a_failing_run_is_cut_down() {
     assert!(small.operations <= 4 && small.faults.iter().next().is_none(), "{}", plan.line(&cuts));
 }
 
-/// Runs in which one machine is off for a month.
+/// The number of runs in which one machine is off for a month.
 const MONTHS: u64 = 6;
 
 #[test]
-fn a_node_that_was_away_for_a_month_brings_nothing_back() {
+fn a_node_that_was_off_for_a_month_resurrects_no_deleted_key() {
     for seed in 0..MONTHS {
         must_hold(&Plan::month(seed), &Cuts::default());
     }

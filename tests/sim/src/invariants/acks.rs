@@ -1,6 +1,8 @@
-//! An acknowledgement is true at the moment it is given: the version, or one above it, is on that many owners' disks, a
-//! hint of it on that many others', as durable as was asked; and that many are W at least. Hints count only where the
-//! client asked for that, and a node counts once.
+//! Checks that each acknowledgement is true at the moment when the client receives it.
+//!
+//! The reported number of owners must store the version or a later version, and the reported number of fallback nodes
+//! must store a hint. Together they must be at least W distinct nodes, with the requested durability. Hints count only
+//! in a sloppy quorum.
 
 use super::{Invariant, Replied, Verdict, stands};
 use crate::log::PARTITION_BITS;
@@ -27,16 +29,16 @@ impl Invariant for Acks {
                 return Err(format!("{acks} acks and {hints} hints, W is {}", site.w_least));
             }
             if *hints > 0 && !asked.request.sloppy {
-                return Err(format!("{hints} hints count, and nobody asked for that"));
+                return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Of a request that is answered once more, what it wrote may be gone by now.
+            // The reply to a retry may describe a write that a power cut or a purge has since removed.
             if !synced && site.plan.loses_power() || site.is_purged(*key, *written) {
                 continue;
             }
             let key = &site.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // What the disk itself destroyed was there when its owner said so.
+                // A record that was corrupted later counts as stored.
                 if disk.is_hurt(&engine_key) {
                     return true;
                 }
@@ -47,7 +49,7 @@ impl Invariant for Acks {
             let keeps = |disk: &crate::disk::Disk| disk.hints(synced).iter().any(|hint| hint.written == *written);
             let others = site.machines.iter().filter(|machine| !owners.contains(&machine.id));
             if site.log.state.changes > 0 {
-                // Those who took it may have handed it on by now.
+                // After a membership change, the acknowledging nodes may have moved the write, so count all machines.
                 let any = |machine: &&Machine| holds(&machine.disk) || *hints > 0 && keeps(&machine.disk);
                 let there = site.machines.iter().filter(any).count();
                 if there < usize::from(site.w_least) && !site.buried {

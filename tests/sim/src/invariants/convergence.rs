@@ -1,7 +1,8 @@
-//! Once the trouble is over, hints are paid and all owners of a key hold the same, as long as no hint was lost: by a
-//! dead coordinator, a full disk, or a verdict that a failing resolver did not give. Writes that nobody had
-//! acknowledged when they failed are owed to nobody either: seeds whose owners refuse for being busy, or for a clock,
-//! are left out.
+//! Checks that hinted handoff makes all owners of a key converge after the faults end.
+//!
+//! The check skips runs in which a hint can be lost: to a crashed coordinator, a full disk or a failing resolver. It
+//! also skips runs in which owners refuse writes for overload or clock skew, because a failed, unacknowledged write
+//! leaves no hints.
 
 use super::{Invariant, Verdict};
 use crate::fault::{Fault, FaultSet};
@@ -9,7 +10,7 @@ use crate::log::PARTITION_BITS;
 use crate::site::{Phase, Site};
 use mks_logic::model::limits::Limits;
 
-/// Faults after which anti-entropy alone could make owners equal.
+/// Faults after which only anti-entropy can make the owners converge.
 const BEYOND_HINTS: [Fault; 14] = [
     Fault::Members,
     Fault::Copies,
@@ -47,7 +48,7 @@ impl Invariant for Convergence {
         }
         for (node, machine) in nodes().zip(&site.machines) {
             if let Some((owner, owed)) = node.hints().next() {
-                return Err(format!("{} still owes {owner} {} writes", machine.id, owed.count));
+                return Err(format!("{} still has hints for {owner}: {} writes", machine.id, owed.count));
             }
         }
         for key in &site.keys {

@@ -1,11 +1,12 @@
-//! A counter shows every acknowledged operation once, and a set every acknowledged element that nobody removed; what
-//! was removed by somebody who asked when its addition was acknowledged stays away. Whatever was lost, late, repeated
-//! or concurrent: so a counter equals the sum of the acknowledged operations and of some of those that nobody knows of.
+//! Checks the views of the counter and set CRDTs against the history.
 //!
-//! Where code is in quarantine, nobody is asked in its place.
+//! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
+//! - A set contains each acknowledged element that no client removed.
+//! - An element stays removed if the remove began after the add was acknowledged.
+//! - While a plugin is quarantined, nodes submit no calls for its keyspace.
 //!
-//! Operations are unique, and so are elements. What has no acknowledgement may take effect at any time after it began,
-//! or never.
+//! Operations and elements are unique. An unacknowledged operation may take effect at any time after it began, or
+//! never.
 
 use super::{Invariant, Verdict};
 use crate::history::{Act, At, Event};
@@ -34,7 +35,7 @@ impl Invariant for DataTypes {
             _ => false,
         };
         let asked = effects.iter().find(nobody);
-        asked.map_or(Ok(()), |effect| Err(format!("{node} asks nobody: {effect:?}")))
+        asked.map_or(Ok(()), |effect| Err(format!("{node} submits a call without a plugin: {effect:?}")))
     }
 
     fn ended(&mut self, site: &Site) -> Verdict {
@@ -48,17 +49,17 @@ impl Invariant for DataTypes {
     }
 }
 
-/// When something began, and when it was acknowledged.
+/// The start time of an operation, and the time of its acknowledgement.
 type Life = (At, Option<At>);
 
-/// What was done to one key.
+/// The adds and removes of one key, by element.
 #[derive(Default)]
 struct Deeds {
     adds: BTreeMap<u64, Life>,
     removes: BTreeMap<u64, Vec<Life>>,
 }
 
-/// All views that show what they must not, or do not show what they must, and what that is.
+/// Returns each view that the history cannot explain, with the reason.
 fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut deeds: BTreeMap<usize, Deeds> = BTreeMap::new();
     for event in events {
@@ -87,7 +88,7 @@ impl Deeds {
             return Some("an operation counts twice".into());
         }
         for value in &distinct {
-            let Some((asked, acked)) = self.adds.get(value) else { return Some(format!("nobody added {value}")) };
+            let Some((asked, acked)) = self.adds.get(value) else { return Some(format!("no client added {value}")) };
             if *asked >= ended {
                 return Some(format!("{value} is not added yet"));
             }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_is_shown_once_unless_somebody_removed_it() {
+    fn a_view_has_each_acknowledged_element_once_unless_it_was_removed() {
         let deeds = [
             event(Act::Write(Some(1)), &[], 10, 20),
             event(Act::Write(Some(2)), &[], 12, None),
@@ -129,8 +130,8 @@ mod tests {
         };
         assert!(is_sound(&[1], 25, 28) && is_sound(&[1, 2], 25, 28) && !is_sound(&[2], 25, 28), "1 is acknowledged");
         assert!(!is_sound(&[1, 1], 25, 28) && !is_sound(&[1, 9], 25, 28) && !is_sound(&[1, 2], 5, 11));
-        assert!(is_sound(&[1], 32, 35) && is_sound(&[], 32, 35), "while it is removed");
-        assert!(is_sound(&[2], 45, 46) && !is_sound(&[1], 45, 46), "it stays away");
-        assert!(is_sound(&[2], 70, 71) && is_sound(&[], 70, 71), "nobody knows whether the remove saw it");
+        assert!(is_sound(&[1], 32, 35) && is_sound(&[], 32, 35), "concurrent with the remove");
+        assert!(is_sound(&[2], 45, 46) && !is_sound(&[1], 45, 46), "1 stays removed");
+        assert!(is_sound(&[2], 70, 71) && is_sound(&[], 70, 71), "the remove may have missed the unacknowledged add");
     }
 }

@@ -1,5 +1,6 @@
-//! A dot names one write, for ever: the same value of the same key, with the same stamp. In a causal keyspace dots
-//! count for each key, and a write may be stamped anew under its dot.
+//! Checks that a dot always identifies the same write: the same value with the same timestamp.
+//!
+//! In a causal keyspace, each key has its own dots, and a write may get a new timestamp under the same dot.
 
 use super::{Invariant, Verdict, carried};
 use crate::site::Site;

@@ -1,4 +1,4 @@
-//! Once the trouble is over, no node holds a record, a sum or a hint of a dropped keyspace.
+//! Checks that after recovery no node has a record, a digest or a hint of a dropped keyspace.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 #[derive(Debug, Default)]
 pub(super) struct Drops;
 
-/// The keyspaces of all that a machine holds, hints too.
+/// The keyspaces of all records and hints on a machine's disk.
 fn held(machine: &Machine) -> Vec<KeyspaceId> {
     let mut held = Vec::new();
     let mut note = |keyspace: Option<KeyspaceId>| {
@@ -45,7 +45,7 @@ impl Invariant for Drops {
                 return Err(format!("{} still holds something of {keyspace}, which was dropped", machine.id));
             }
             if machine.sums.dropped(KeyspaceId(state.keyspace_next)).is_some() {
-                return Err(format!("{} still has sums of a dropped keyspace", machine.id));
+                return Err(format!("{} still has digests of a dropped keyspace", machine.id));
             }
         }
         Ok(())

@@ -1,5 +1,8 @@
-//! Every node that applied an entry of the epoch log is in the same state; epochs never go back; and no owner takes a
-//! fresh write from before the epoch that came before its own.
+//! Checks the epoch log and the epoch fence.
+//!
+//! - Nodes that have applied the same entries have the same state.
+//! - The epoch of a process never decreases.
+//! - No owner accepts a fresh write that is more than one epoch old.
 
 use super::{Invariant, Verdict, carried};
 use crate::site::Site;
@@ -13,12 +16,12 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
-    /// By the number of applied entries.
+    /// The cluster state, by the number of applied entries.
     states: BTreeMap<usize, Arc<State>>,
-    /// By process: a power cut may bring the next one back to what the disk had synced.
+    /// The latest epoch of each process. After a power cut, the next process may start from an earlier epoch.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch in which each write set out; its clock tells attempts of one dot apart. Where causality decides, each
-    /// key has its own dots.
+    /// The epoch in which each attempt of a write began. The timestamp distinguishes the attempts of one dot. The key
+    /// is needed because each key of a causal keyspace has its own dots.
     stamped: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
@@ -46,7 +49,7 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = carried(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // One without a name may share its timestamp with another one.
+            // Skip writes without a dot, because two of them may have the same timestamp.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.stamped.entry(attempt.clone()).or_insert(version.epoch);
             }

@@ -1,4 +1,4 @@
-//! Nodes that are in the same epoch have the same tables: nobody is refused for having others.
+//! Checks that nodes in the same epoch have the same ring, so that no request is refused for a ring mismatch.
 
 use super::{Invariant, Verdict};
 use crate::site::Site;
@@ -16,7 +16,7 @@ impl Invariant for Forks {
     fn stepped(&mut self, site: &Site, node: NodeId, _effects: &[Effect]) -> Verdict {
         let forks = site.machine(node).node.as_ref().map_or(0, |node| node.figures().forks);
         if forks > 0 {
-            Err(format!("{node} was asked by somebody who has other tables in the same epoch"))
+            Err(format!("{node} got a request from a node with a different ring in the same epoch"))
         } else {
             Ok(())
         }

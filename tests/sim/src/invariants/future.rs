@@ -1,12 +1,14 @@
-//! One clock that is far ahead takes no node along: hybrid clocks run ahead of the true time only where several wall
-//! clocks have been ahead. A node that hears nothing takes a corrected clock for one that is still ahead.
+//! Checks that a single wall clock that is far ahead does not pull the hybrid clock of any node ahead.
+//!
+//! The check stops when a second machine has been ahead, because an isolated node cannot see that the first clock was
+//! corrected.
 
 use super::{Invariant, Verdict};
 use crate::site::Site;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 
-/// What the other faults of clocks may add up to, milliseconds.
+/// An upper bound on the combined offset from skew, drift and jumps.
 const USUAL_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]

@@ -1,5 +1,7 @@
-//! What was acknowledged is there once the trouble is over, also where no owner was in reach when it was written: other
-//! nodes stood in, whatever crashed since, and have handed it over.
+//! Checks that after recovery at least one owner stores each acknowledged write, or a later version.
+//!
+//! This includes sloppy writes that reached no owner: the fallback nodes must have delivered their hints despite any
+//! crashes.
 
 use super::{Invariant, Replied, Verdict, stands};
 use crate::log::PARTITION_BITS;
@@ -13,7 +15,8 @@ use mks_logic::protocol::answer::Answer;
 
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    /// Key, stamp, owners that held it when it was acknowledged, and in a causal keyspace what its writer knows.
+    /// For each acknowledged write: the key index, the timestamp, the number of acknowledging owners, and the causal
+    /// context.
     acked: Vec<(usize, Hlc, u8, Option<Context>)>,
 }
 
@@ -36,10 +39,10 @@ impl Invariant for Handover {
     }
 
     fn settled(&mut self, site: &Site) -> Verdict {
-        // Owners whose queues are as short as some plans make them refuse hints again and again.
+        // With the short disk queues of some plans, owners may refuse a hint repeatedly.
         let busy = site.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
-            // A tombstone has settled it, and is gone since.
+            // A tombstone superseded the write and was then purged.
             if site.is_purged(*key, *written) {
                 continue;
             }

@@ -1,8 +1,10 @@
-//! Where owners join values as soon as they meet, a quorum read shows every value that was acknowledged before it
-//! began; and in the end all owners of a key hold the same bytes, with all of those values in them. A delete is for
-//! good: once it is acknowledged nothing is shown any more, whatever is written later.
+//! Checks keyspaces whose owners merge values on writes.
 //!
-//! Values are unique. What has no acknowledgement may take effect at any time after it began, or never.
+//! - A quorum read returns every value that was acknowledged before the read began.
+//! - At the end, all owners of a key store identical bytes, which contain all acknowledged values.
+//! - A delete is permanent: after its acknowledgement, reads return nothing, even after later writes.
+//!
+//! Values are unique. An unacknowledged write may take effect at any time after it began, or never.
 
 use super::{Invariant, Verdict};
 use crate::clients::numbers;
@@ -27,7 +29,7 @@ impl Invariant for Joins {
         if !site.plan.workload.is_joined() {
             return Ok(());
         }
-        // While nobody is asked, readers get all siblings, and a tombstone among them can't be shown.
+        // While the resolver is unavailable, a read returns all siblings and cannot show a tombstone among them.
         let lenient = site.plan.faults.has(Fault::Resolver) || site.plan.faults.has(Fault::Quarantine);
         let lenient_until = if lenient { site.healed_us } else { 0 };
         for (at, key) in site.keys.iter().enumerate() {
@@ -38,7 +40,7 @@ impl Invariant for Joins {
                 let wrong = wrong(&events, &shown, (read.began, ended), read.began < lenient_until);
                 wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
             }
-            // Short queues turn away comparisons too.
+            // Short disk queues also reject anti-entropy jobs, so the owners may not converge.
             if site.phase == Phase::Liveness && site.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
                 equal(site, key, &events)?;
             }
@@ -47,7 +49,7 @@ impl Invariant for Joins {
     }
 }
 
-/// All owners hold the same, and nothing is missing.
+/// Checks that all owners of a key store the same record, and that no acknowledged value is missing.
 fn equal(site: &Site, key: &Key, events: &[&Event]) -> Verdict {
     let held = |owner| site.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));
     let records: Vec<Record> = site.owners(key).into_iter().map(held).collect();
@@ -60,15 +62,15 @@ fn equal(site: &Site, key: &Key, events: &[&Event]) -> Verdict {
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
-/// What is wrong with these values at a moment of that time.
+/// Returns why the history cannot explain a read of the values `there` between `began` and `ended`.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (At, At), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.act == Act::Write(None));
-    // Where nobody was asked, what was written since stays beside a delete that has taken what was there.
+    // Without a working resolver, later writes remain as siblings of the tombstone that replaced the earlier values.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }
     if !lenient && deletes().any(|delete| delete.ended.is_some_and(|at| at < began)) {
-        return Some("what was deleted came back".into());
+        return Some("a deleted key was resurrected".into());
     }
     events.iter().find_map(|event| match event.act {
         Act::Write(Some(value)) if there.contains(&value) => {
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_stays_until_the_key_is_deleted_for_good() {
+    fn acknowledged_values_stay_until_the_key_is_deleted_permanently() {
         let events = [write(Some(1), 10, 20), write(Some(2), 12, None), write(None, 40, 50), write(Some(3), 60, 70)];
         let events: Vec<&Event> = events.iter().collect();
         let is_sound = |there: &[u64], began, ended| {
@@ -97,7 +99,7 @@ mod tests {
         assert!(
             is_sound(&[1], 25, 28) && is_sound(&[1, 2], 25, 28) && !is_sound(&[2], 25, 28) && !is_sound(&[], 25, 28)
         );
-        assert!(is_sound(&[1], 42, 45) && is_sound(&[], 42, 45) && !is_sound(&[1, 3], 42, 45), "while it is deleted");
-        assert!(is_sound(&[], 80, 90) && !is_sound(&[1, 3], 80, 90), "whatever was written since");
+        assert!(is_sound(&[1], 42, 45) && is_sound(&[], 42, 45) && !is_sound(&[1, 3], 42, 45), "during the delete");
+        assert!(is_sound(&[], 80, 90) && !is_sound(&[1, 3], 80, 90), "later writes stay deleted");
     }
 }

@@ -1,4 +1,4 @@
-//! When everybody has had time to end, nothing is left of any operation.
+//! Checks for leaks: at the end of a run, no node has state or disk jobs left from any operation.
 
 use super::{Invariant, Verdict};
 use crate::site::{Phase, Site};

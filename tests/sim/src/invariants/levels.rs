@@ -1,4 +1,5 @@
-//! No member hears of a level that its release does not support: it would meet what it can't read.
+//! Checks that no member applies a feature level that its release does not support. Such a member would receive data
+//! that it cannot decode.
 
 use super::{Invariant, Verdict};
 use crate::site::Site;

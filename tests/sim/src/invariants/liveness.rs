@@ -1,5 +1,6 @@
-//! Once faults are over, every request gets a good answer. Only where a plan makes the queue of a disk so short that
-//! what mends owners in the background fills it, an owner may still be busy.
+//! Checks that every request succeeds after recovery.
+//!
+//! The only exception is a busy owner, in plans whose disk queues are short enough for background repair to fill them.
 
 use super::{Invariant, Replied, Verdict};
 use crate::site::{Phase, Site};
@@ -29,7 +30,7 @@ impl Invariant for Liveness {
         let probe = replied.asked.is_some_and(|asked| asked.client.is_none());
         match replied.reply {
             Err(error) if probe && site.phase == Phase::Liveness && !may_be_busy(site, error) => {
-                Err(format!("{} says: {error}", replied.node))
+                Err(format!("{} fails a request: {error}", replied.node))
             }
             _ => Ok(()),
         }

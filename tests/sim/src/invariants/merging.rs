@@ -1,6 +1,7 @@
-//! Where a resolver looks at values and merges them, once the trouble is over, a reader gets one value and no
-//! siblings; and in the end, when owners have been compared, every node shows the same. That everything acknowledged
-//! whose place nobody took is part of it is for the invariant of siblings to say.
+//! Checks keyspaces whose resolver merges values. After recovery, a read returns one value and no siblings. After the
+//! final anti-entropy, all nodes return the same value.
+//!
+//! The invariants `siblings` and `joins` check that the merged value contains all acknowledged writes.
 
 use super::{Invariant, Replied, Verdict};
 use crate::history::Act;
@@ -12,7 +13,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merging;
 
-/// Short queues turn away a question to the resolver as well: then a reader gets siblings.
+/// Whether the invariant applies to this run. A short disk queue may reject the resolver call, and the read then
+/// returns siblings.
 fn is_usual(site: &Site) -> bool {
     site.plan.workload.is_merged() && site.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }

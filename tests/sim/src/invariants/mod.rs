@@ -1,4 +1,4 @@
-//! What must hold, whatever happens: an invariant is one file.
+//! The invariants (test oracles) that every run must satisfy. Each invariant is one file.
 
 mod acks;
 mod bounds;
@@ -46,24 +46,24 @@ use mks_logic::protocol::job::{Job, WriteJob};
 use mks_logic::protocol::message::Message;
 use mks_logic::protocol::watch::Polled;
 
-/// `Err`: what was seen that must not be.
+/// The result of a check. `Err` describes the violation.
 pub type Verdict = Result<(), String>;
 
-/// A reply that a client gets.
+/// A reply that a client receives.
 #[derive(Debug)]
 pub struct Replied<'a> {
-    /// From which node.
+    /// The node that sent the reply.
     pub node: NodeId,
-    /// To what; `None`: nobody waits for it.
+    /// The request, or `None` if no request waits for this reply.
     pub asked: Option<&'a Asked>,
-    /// The reply.
     pub reply: &'a Reply,
-    /// Its parts: position of the event in the history, position of the key, what was said.
+    /// For each key of the request: the index of the event in the history, the index of the key, and the reply for that
+    /// key.
     pub parts: Vec<(usize, usize, Reply)>,
 }
 
 impl<'a> Replied<'a> {
-    /// Takes a reply apart.
+    /// Splits a reply into its parts for each key.
     #[must_use]
     pub fn new(node: NodeId, asked: Option<&'a Asked>, reply: &'a Reply, site: &Site) -> Self {
         let part = |(at, reply): (usize, Reply)| (at, site.history.events[at].key, reply);
@@ -72,63 +72,63 @@ impl<'a> Replied<'a> {
     }
 }
 
-/// One thing that must hold; it looks where it needs to.
+/// A property that must hold in every run. An invariant implements the hooks that it needs.
 pub trait Invariant {
-    /// As people write it.
+    /// The name in violation reports.
     fn name(&self) -> &'static str;
 
-    /// A node is about to take this input.
+    /// Called before a node processes an input.
     fn takes(&mut self, _site: &Site, _node: NodeId, _input: &Input) -> Verdict {
         Ok(())
     }
 
-    /// A node took an input and wants these effects.
+    /// Called after a node has processed an input, before its effects are executed.
     fn stepped(&mut self, _site: &Site, _node: NodeId, _effects: &[Effect]) -> Verdict {
         Ok(())
     }
 
-    /// A node's disk did these jobs, or failed to.
+    /// Called after a node's group commit, whether it succeeded or failed.
     fn committed(&mut self, _site: &Site, _node: NodeId, _group: &[WriteJob]) -> Verdict {
         Ok(())
     }
 
-    /// A node's disk removed a tombstone of this stamp, of the key at that position.
+    /// Called after a node has purged a tombstone. The key is given by its index.
     fn purged(&mut self, _site: &Site, _node: NodeId, _key: usize, _stamp: Hlc) -> Verdict {
         Ok(())
     }
 
-    /// A node applied an entry of the epoch log, or started with what it had.
+    /// Called after a node has applied an entry of the epoch log, or has started from its stored state.
     fn learned(&mut self, _site: &Site, _node: NodeId) -> Verdict {
         Ok(())
     }
 
-    /// A client gets a reply.
+    /// Called when a client receives a reply.
     fn replied(&mut self, _site: &Site, _replied: &Replied<'_>) -> Verdict {
         Ok(())
     }
 
-    /// The watcher with this number gets an answer.
+    /// Called when a watcher receives the answer to a poll.
     fn polled(&mut self, _site: &Site, _watcher: usize, _polled: &Polled) -> Verdict {
         Ok(())
     }
 
-    /// A read with a session token gets its reply.
+    /// Called when a session read receives its reply.
     fn read_in_session(&mut self, _site: &Site, _read: &SessionRead, _reply: &Reply) -> Verdict {
         Ok(())
     }
 
-    /// Faults are over, and everybody has had time; nothing was asked since.
+    /// Called when the cluster has had time to recover from the faults, before any new request is sent.
     fn settled(&mut self, _site: &Site) -> Verdict {
         Ok(())
     }
 
-    /// The run is over, and nothing was wrong before.
+    /// Called at the end of a run that has had no violation.
     fn ended(&mut self, _site: &Site) -> Verdict {
         Ok(())
     }
 }
 
-/// All of them.
+/// Creates all invariants.
 #[must_use]
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
@@ -166,7 +166,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// The version that an effect carries to an owner, of which key, and whether it is of this moment.
+/// If an effect writes a version to a replica, returns the key, the version and the write's `fresh` flag.
 pub(crate) fn carried(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
@@ -175,8 +175,8 @@ pub(crate) fn carried(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether a record has a write in it, by its stamp, or one above it. In a causal keyspace: it holds the write, or
-/// knows that it is superseded. Where owners join values a delete is for good, and above whatever comes later.
+/// Whether a record contains or supersedes a write. The check uses `context` in a causal keyspace, and otherwise the
+/// timestamp. If owners merge values, a tombstone also supersedes all later writes.
 pub(crate) fn stands(site: &Site, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || site.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

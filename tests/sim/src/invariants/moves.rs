@@ -1,5 +1,5 @@
-//! Once the trouble is over, everything that was asked of the members is done; all owners of a key hold the same after
-//! they have compared what they hold; and nobody else holds any of it.
+//! Checks that all requested membership changes complete after the faults end. After anti-entropy, all owners of a key
+//! must store the same record, and no other node may store the key.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;

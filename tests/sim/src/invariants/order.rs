@@ -1,9 +1,10 @@
-//! Once its coordinator knows that a majority of the replicas stored a write, the write keeps its timestamp. Its
-//! value may have been read and replaced by then, and a new timestamp would bring it back over the acknowledged
-//! replacement.
+//! Checks that a write keeps its timestamp once its coordinator knows that a majority of the replicas stored it.
 //!
-//! Where causality decides, timestamps do not matter. While partitions move, or after two
-//! epochs, a write is sent again to other replicas and needs a new one.
+//! A client may have read and replaced the value by then. A new timestamp would resurrect the value over the
+//! acknowledged replacement.
+//!
+//! Causal keyspaces are exempt, because timestamps do not order their writes. So are moves and epoch changes, after
+//! which a write is resent to other replicas and needs a new timestamp.
 
 use super::{Invariant, Replied, Verdict};
 use crate::clients::{number, parts};
@@ -18,10 +19,10 @@ use mks_logic::protocol::job::{Done, Job, JobId, Outcome};
 use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A coordinating process, the position of the key, and the value, which is written once.
+/// Identifies a write: the coordinator, its boot id, the key index, and the unique value.
 type Write = (NodeId, u128, usize, u64);
 
-/// What the answer to a question names.
+/// The id that matches an acknowledgement to its replica write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Question {
     Peer(Tag),
@@ -30,7 +31,7 @@ enum Question {
 
 #[derive(Debug)]
 struct Attempt {
-    /// Tells a retry from the attempt before it, whose answers no longer count.
+    /// Distinguishes a retry from the previous attempt, whose acknowledgements no longer count.
     number: u64,
     written: Hlc,
     epoch: Epoch,
@@ -121,7 +122,8 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// What is known by then goes for a retry as well. Later answers reach no one.
+    /// A majority that exists at the time of the reply also binds a retry. Other attempts are dropped, because the
+    /// coordinator ignores later acknowledgements.
     fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
         let Some(asked) = replied.asked else { return Ok(()) };
         for (key, act) in parts(&asked.request) {

@@ -1,4 +1,4 @@
-//! What a process remembers of a record is what its disk holds.
+//! Checks that the metadata cache of a process matches the records on its disk.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -14,7 +14,7 @@ fn look(site: &Site, node: NodeId, key: &Key) -> Verdict {
     let disk = &site.machine(node).disk;
     match disk.remembered(&engine_key) {
         Some(digest) if !disk.is_stopped() && digest != disk.record(&engine_key).digest() => {
-            Err(format!("{node} remembers another record of {key:?} than it holds"))
+            Err(format!("{node} caches metadata of {key:?} that differs from its disk"))
         }
         _ => Ok(()),
     }
@@ -22,7 +22,7 @@ fn look(site: &Site, node: NodeId, key: &Key) -> Verdict {
 
 impl Invariant for Outlines {
     fn name(&self) -> &'static str {
-        "outlines"
+        "meta-cache"
     }
 
     fn committed(&mut self, site: &Site, node: NodeId, group: &[WriteJob]) -> Verdict {

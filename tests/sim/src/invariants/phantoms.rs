@@ -1,4 +1,4 @@
-//! Nobody sees, and no disk holds, a value that no client wrote to that key.
+//! Checks that no read returns, and no disk stores, a value that no client wrote to that key.
 
 use super::{Invariant, Replied, Verdict};
 use crate::clients::numbers;
@@ -19,14 +19,14 @@ impl Invariant for Phantoms {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
             let mut shown = versions.iter().filter_map(|v| v.value.as_ref()).flat_map(|value| numbers(value));
             if let Some(value) = shown.find(|value| !site.history.asked.contains(&(*key, *value))) {
-                return Err(format!("{} shows {value}, which nobody wrote to {:?}", replied.node, site.keys[*key]));
+                return Err(format!("{} shows {value}, which no client wrote to {:?}", replied.node, site.keys[*key]));
             }
         }
         Ok(())
     }
 
     fn ended(&mut self, site: &Site) -> Verdict {
-        // States are no values that anybody wrote.
+        // The stored states of a data type are not values that a client wrote.
         if site.plan.workload.is_typed() {
             return Ok(());
         }
@@ -37,7 +37,7 @@ impl Invariant for Phantoms {
                 let strange =
                     |value: &&bytes::Bytes| numbers(value).any(|number| !site.history.asked.contains(&(at, number)));
                 if let Some(value) = record.versions().iter().filter_map(|v| v.value.as_ref()).find(strange) {
-                    return Err(format!("{} holds {value:?}, which nobody wrote to {key:?}", machine.id));
+                    return Err(format!("{} holds {value:?}, which no client wrote to {key:?}", machine.id));
                 }
             }
         }

@@ -1,4 +1,5 @@
-//! A page of keys shows each key once, in order, within what was asked for, and goes on behind the last one.
+//! Checks that a page has each key once, in order, and within the requested range and limit. The next page must start
+//! after the page's last key.
 
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;

@@ -1,5 +1,7 @@
-//! No member acknowledges a write to a keyspace that was replaced by another one of its name before the write began.
-//! Once the trouble is over, no name waits for a member that runs.
+//! Checks the reuse of keyspace names.
+//!
+//! - No member acknowledges a write to a dropped keyspace whose name was reused before the write began.
+//! - After recovery, no name is still reserved because of a running member.
 
 use super::{Invariant, Verdict};
 use crate::drops::{NAME, is_trial};

@@ -1,10 +1,10 @@
-//! A request is answered once, and by its deadline.
+//! Checks that each request gets exactly one reply, by its deadline.
 
 use super::{Invariant, Replied, Verdict};
 use crate::plan::{DEADLINE_MS, MS};
 use crate::site::{Phase, Site};
 
-/// Ticks come at the very moment that they were asked for; clocks count whole microseconds.
+/// The tolerance for rounding: ticks are punctual, but clocks count whole microseconds.
 const LATE_US_MAX: u64 = 10;
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ impl Invariant for Replies {
             return Err(format!("{} answers twice: {:?}", replied.node, replied.reply));
         };
         let machine = site.machine(asked.node);
-        // A process that does not run answers late.
+        // A process that was suspended may reply late.
         if machine.paused_until >= asked.sent_us && machine.paused_until > 0 {
             return Ok(());
         }

@@ -1,4 +1,5 @@
-//! A node gives no right without a grant, and none after it has applied the revocation.
+//! Checks access control against a reference model: a node allows nothing without a grant, or after it has applied the
+//! revocation.
 //!
 //! The model is a flat set of facts. It replays the accepted entries, and shares no code with `Access`.
 
@@ -11,7 +12,7 @@ use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
-/// A right, a keyspace, and the grants of the run that cover them.
+/// The permissions to check: a right, a keyspace, and the grants that allow this right on this keyspace.
 const QUESTIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),

@@ -1,5 +1,5 @@
-//! What a disk damaged does not stay so: once the trouble is over, the record is what the other owners hold again. And
-//! no disk is said to lie that does not.
+//! Checks that the scrub restores every corrupt record after the faults end, and reports no corruption on a healthy
+//! disk.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
@@ -19,7 +19,7 @@ impl Invariant for Scrub {
         };
         if let Some(machine) = site.machines.iter().find(accuses).filter(|_| !site.plan.faults.has(Fault::BitFlip)) {
             return Err(format!(
-                "{} found records that were not written, and its disk did what it was told",
+                "{} reports corrupt records, but no corruption was injected",
                 machine.id
             ));
         }

@@ -1,5 +1,8 @@
-//! What was purged comes back nowhere: when a tombstone goes, no member holds anything that it had superseded, nor gets
-//! it later. And once the trouble is over, every partition is sealed, and no tombstone is left that its seal covers.
+//! Checks the safety and liveness of tombstone GC.
+//!
+//! - When a tombstone is purged, no member stores a version that the tombstone superseded, or receives such a version
+//!   later.
+//! - After recovery, the GC watermark of every partition reaches the goal, and no tombstone that it covers is left.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -15,8 +18,8 @@ use mks_logic::protocol::job::WriteJob;
 #[derive(Debug, Default)]
 pub(super) struct Seals;
 
-/// Whether something is there that this tombstone had superseded. Where a resolver had failed, both lie in one record,
-/// and go together.
+/// Whether a record has a value that the tombstone with this timestamp superseded. After a resolver failure, the record
+/// may contain both. That is safe, because they are purged together.
 fn older(record: &Record, stamp: Hlc) -> bool {
     let versions = record.versions();
     versions.iter().any(|version| version.written < stamp && !version.is_tombstone())
@@ -25,7 +28,7 @@ fn older(record: &Record, stamp: Hlc) -> bool {
 
 impl Invariant for Seals {
     fn name(&self) -> &'static str {
-        "seals"
+        "tombstone-gc"
     }
 
     fn committed(&mut self, site: &Site, node: NodeId, group: &[WriteJob]) -> Verdict {
@@ -77,7 +80,7 @@ impl Invariant for Seals {
                 let outline = Outline::of(&site.machine(owner).disk.record(&key.engine_key(PARTITION_BITS)));
                 let left = tombstone(&outline.rows).filter(|row| seal.covers(row.epoch, row.written));
                 if let Some(row) = left {
-                    return Err(format!("{owner} holds {row:?} of {key:?}, which the seal of {seal:?} covers"));
+                    return Err(format!("{owner} holds {row:?} of {key:?}, which the watermark {seal:?} covers"));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! A session reads what it has written or read before, or something later. It never waits for a purged tombstone.
+//! Checks read-your-writes and monotonic reads within a session. A session read must never wait for a purged tombstone.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -16,13 +16,13 @@ impl Invariant for Sessions {
     }
 
     fn read_in_session(&mut self, site: &Site, read: &SessionRead, reply: &Reply) -> Verdict {
-        // The invariant `seals` checks that owners agree on what is sealed.
+        // The invariant `tombstone-gc` checks the versions below the GC watermark.
         let is_sealed = read.promised <= site.log.state.sealed(read.key.place(PARTITION_BITS).partition).clock;
         match reply {
             Ok(Answer::Found { latest, .. }) if *latest < read.promised && !is_sealed => {
                 Err(format!("{read:?} goes back to {latest:?}"))
             }
-            Err(OpError::BehindSession) if read.was_sealed => Err(format!("{read:?} waits for a sealed timestamp")),
+            Err(OpError::BehindSession) if read.was_sealed => Err(format!("{read:?} waits below the watermark")),
             _ => Ok(()),
         }
     }

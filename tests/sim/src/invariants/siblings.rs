@@ -1,9 +1,10 @@
-//! A quorum read of a causal keyspace that keeps siblings shows every acknowledged value whose place nobody took who
-//! had seen it, and none whose place was taken: whatever was lost, late, repeated or concurrent. Where somebody took
-//! its place, that write is there, or a delete, or what took its place in turn.
+//! Checks quorum reads of causal keyspaces that keep siblings.
 //!
-//! Values are unique, and a write remembers which ones its writer had seen, so a history is checked read by read. A
-//! write without an acknowledgement may take effect at any time after it began, or never.
+//! A read must return every acknowledged value that no write superseded, and no value that an acknowledged write
+//! superseded. A value may be missing only if a chain of superseding writes leads to a returned value or to a delete.
+//!
+//! Values are unique, and each write records the values that its client had seen, so each read is checked separately.
+//! An unacknowledged write may take effect at any time after it began, or never.
 
 use super::{Invariant, Verdict};
 use crate::history::{Act, At, Event};
@@ -19,7 +20,7 @@ impl Invariant for Siblings {
     }
 
     fn ended(&mut self, site: &Site) -> Verdict {
-        // Data types have an invariant of their own.
+        // The invariant `data-types` checks keyspaces with a data type.
         if !site.plan.workload.is_causal() || site.plan.workload.is_typed() {
             return Ok(());
         }
@@ -30,12 +31,12 @@ impl Invariant for Siblings {
     }
 }
 
-/// The life of one value.
+/// When a value was written, acknowledged and superseded.
 #[derive(Clone, Copy)]
 struct Value {
     began: At,
     acked: Option<At>,
-    /// The first acknowledgement of a write whose writer had seen it.
+    /// The time of the first acknowledgement of a write that superseded the value.
     gone: Option<At>,
 }
 
@@ -59,7 +60,7 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
     values
 }
 
-/// All reads that show what they must not, or do not show what they must, and what that is.
+/// Returns each read that the history cannot explain, with the reason.
 #[must_use]
 pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
@@ -80,8 +81,8 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     found
 }
 
-/// Values that are there, or whose place was taken by what is there or by a delete, of writes that had begun by
-/// `ended`.
+/// Returns the values in `there`, and all values that these values or a delete supersede, directly or indirectly. Only
+/// writes that began before `ended` count.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: At) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();
@@ -113,7 +114,7 @@ fn wrong((values, events): (&BTreeMap<u64, Value>, &[&Event]), shown: &[u64], be
             Some(known) if known.began >= ended => return Some(format!("{value} is not written yet")),
             Some(Value { gone: Some(gone), .. }) if *gone < began => return Some(format!("{value} came back")),
             Some(_) => {}
-            None => return Some(format!("nobody wrote {value}")),
+            None => return Some(format!("no client wrote {value}")),
         }
     }
     let must = |known: &Value| known.acked.is_some_and(|at| at < began);
@@ -140,16 +141,16 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_saw_stays_and_what_was_seen_and_replaced_is_gone() {
+    fn a_sibling_stays_until_a_write_that_observed_it_supersedes_it() {
         let writes =
             [write(1, &[], 10, 20), write(2, &[], 12, 22), write(3, &[1], 30, 40), write(4, &[2, 3], 50, None)];
         let is_sound = |shown: &[u64], began, ended| is_sound(&writes, shown, began, ended);
         assert!(is_sound(&[1, 2], 25, 28) && !is_sound(&[1], 25, 28) && !is_sound(&[], 25, 28));
-        assert!(is_sound(&[1], 15, 18), "the second is under way");
-        assert!(is_sound(&[1, 2], 31, 35) && is_sound(&[2, 3], 31, 35), "while the third is under way");
+        assert!(is_sound(&[1], 15, 18), "write 2 is in progress");
+        assert!(is_sound(&[1, 2], 31, 35) && is_sound(&[2, 3], 31, 35), "write 3 is in progress");
         assert!(is_sound(&[2, 3], 45, 46) && !is_sound(&[1, 2, 3], 45, 46) && !is_sound(&[2], 45, 46));
         assert!(is_sound(&[2, 3], 60, 61) && is_sound(&[4], 60, 61), "without an acknowledgement either is right");
-        assert!(!is_sound(&[2], 60, 61) && !is_sound(&[], 60, 61), "what took the place of the third is not there");
+        assert!(!is_sound(&[2], 60, 61) && !is_sound(&[], 60, 61), "write 3 and its successor are both missing");
         assert!(!is_sound(&[4, 4], 60, 61) && !is_sound(&[9], 60, 61) && !is_sound(&[2, 3, 4], 45, 46));
     }
 }

@@ -1,6 +1,9 @@
-//! A write is stamped above every write of its key that was acknowledged before it began, and what an owner has synced
-//! never gets older. Where causality decides, or values do, stamps do not matter; and writes of a sloppy quorum that
-//! other nodes stood in for met no quorum of owners: clocks alone put them in order.
+//! Checks the order of timestamps in last-write-wins keyspaces.
+//!
+//! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
+//! - The synced timestamp of a record on an owner never decreases.
+//!
+//! Sloppy writes that counted hints are exempt: they reached no quorum of owners, so only clocks order them.
 
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
@@ -14,20 +17,21 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Stamps {
-    /// Per owner and engine key.
+    /// The latest synced timestamp, by owner and engine key.
     synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
-    /// Per key, when a write was acknowledged, and the latest stamp that was until then. Both rise.
+    /// For each key index: the time of each acknowledgement, and the highest acknowledged timestamp until then. Both
+    /// ascend.
     acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
 }
 
 impl Invariant for Stamps {
     fn name(&self) -> &'static str {
-        "stamps"
+        "timestamps"
     }
 
     fn stepped(&mut self, _site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
-            // What is not owned any more may go.
+            // A node may delete a partition that it no longer owns.
             if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
                 self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
             }
@@ -42,7 +46,7 @@ impl Invariant for Stamps {
         for job in group {
             let key = job.key.engine_key(PARTITION_BITS);
             let disk = &site.machine(node).disk;
-            // What was dropped with its keyspace is gone.
+            // Corruption and the drop of a keyspace both remove versions.
             if disk.is_hurt(&key) || site.log.state.is_dropped(job.key.keyspace) {
                 continue;
             }

@@ -1,4 +1,5 @@
-//! What a node keeps of the sums over its records is what its records say, whatever crashed.
+//! Checks that a node's incrementally updated digests equal the digests recomputed from its records, despite any
+//! crashes.
 
 use super::{Invariant, Verdict};
 use crate::machine::Machine;
@@ -11,12 +12,12 @@ pub(super) struct Sums;
 
 impl Invariant for Sums {
     fn name(&self) -> &'static str {
-        "sums"
+        "digests"
     }
 
     fn ended(&mut self, site: &Site) -> Verdict {
-        // A record that can't be read counts for nothing when sums are computed, and for what it was when they are
-        // kept, until a scrub has found it.
+        // Skip disks with a corrupt record. The recomputed digests omit that record, but the stored digests include it
+        // until the scrub finds it.
         let whole = |machine: &&Machine| machine.node.is_some() && !machine.disk.is_flipped();
         for machine in site.machines.iter().filter(whole) {
             let copies = machine.state.all_copies_max().collect();
@@ -32,7 +33,7 @@ impl Invariant for Sums {
                     closed: Epoch(0),
                 }) {
                     if machine.sums.sums(range) != said.sums(range) {
-                        return Err(format!("{}: the sums of {range:?} are not those of its records", machine.id));
+                        return Err(format!("{}: the digests of {range:?} are not those of its records", machine.id));
                     }
                 }
             }

@@ -1,7 +1,8 @@
-//! A quorum read shows what a regular register may show: the last acknowledged write before it began, or one that was
-//! under way. A write without an acknowledgement may take effect at any time after it began, or never.
+//! Checks that each key behaves as a regular register: a quorum read returns the last write that was acknowledged
+//! before the read began, or a concurrent write.
 //!
-//! Values are unique, so a read names the write that it saw, and a history is checked in n log n.
+//! An unacknowledged write may take effect at any time after it began, or never. Values are unique, so a read
+//! identifies its write, and the check takes O(n log n).
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
@@ -18,11 +19,11 @@ impl Invariant for Visibility {
     }
 
     fn ended(&mut self, site: &Site) -> Verdict {
-        // Siblings have an invariant of their own, and so have values that are joined.
+        // The invariants `siblings`, `data-types` and `joins` check these keyspaces.
         if site.plan.workload.is_causal() || site.plan.workload.is_joined() {
             return Ok(());
         }
-        // While resolvers fail, readers get all siblings, and a tombstone among them can't be shown.
+        // While a resolver fails, a read returns all siblings and cannot show a tombstone among them.
         let lenient_until = if site.plan.faults.has(Fault::Resolver) { site.healed_us } else { 0 };
         match violations(&site.history.events, lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", site.keys[read.key])),
@@ -31,14 +32,15 @@ impl Invariant for Visibility {
     }
 }
 
-/// What was written to one key.
+/// The writes of one key, indexed for binary search.
 #[derive(Default)]
 struct Writes {
-    /// When the write of each value began and ended.
+    /// The start and end time of the write of each value.
     values: BTreeMap<u64, (At, Option<At>)>,
-    /// Beginning of each delete, and the latest end (`None`: open) of all up to it. A key begins as if deleted.
+    /// The start of each delete, with the latest end of all deletes up to it (`None` if any is unacknowledged). Every
+    /// key starts as deleted.
     deletes: Vec<(At, Option<At>)>,
-    /// End of each acknowledged write, and the latest beginning of all up to it.
+    /// The end of each acknowledged write, with the latest start of all acknowledged writes up to it.
     acked: Vec<(At, At)>,
 }
 
@@ -68,7 +70,7 @@ impl Writes {
         writes
     }
 
-    /// The latest beginning of all writes that were acknowledged before `by`.
+    /// The latest start of any write that was acknowledged before `by`.
     fn settled(&self, by: At) -> At {
         self.acked[..self.acked.partition_point(|(ended, _)| *ended < by)].last().map_or(0, |(_, began)| *began)
     }
@@ -83,8 +85,8 @@ impl Writes {
     }
 }
 
-/// All reads that a regular register would not have given. Of those that began before `lenient_until` it is enough that
-/// one of the shown siblings is explained, or that the key might be absent.
+/// Returns all reads that a regular register could not have returned. A read that began before `lenient_until` passes
+/// if one of its siblings is valid, or if the key may be absent.
 #[must_use]
 pub fn violations(events: &[Event], lenient_until: At) -> Vec<Event> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_may_show_the_last_write_or_one_under_way_and_nothing_else() {
+    fn a_read_returns_only_the_last_write_or_a_concurrent_write() {
         let writes = [
             event(Act::Write(Some(1)), 10, 20),
             event(Act::Write(Some(2)), 30, 40),
@@ -134,11 +136,11 @@ mod tests {
         assert!(is_sound(Some(1), 15, 16) && is_sound(Some(1), 39, 60) && !is_sound(Some(1), 45, 46));
         assert!(!is_sound(Some(2), 25, 29) && is_sound(Some(2), 60, 61) && !is_sound(Some(2), 95, 96));
         assert!(is_sound(Some(3), 60, 61) && is_sound(Some(3), 200, 201), "without an ack it may come at any time");
-        assert!(!is_sound(Some(9), 60, 61), "nobody wrote that");
+        assert!(!is_sound(Some(9), 60, 61), "no client wrote 9");
     }
 
     #[test]
-    fn what_was_deleted_stays_gone() {
+    fn a_deleted_value_stays_deleted() {
         let writes = [
             event(Act::Write(Some(1)), 10, 20),
             event(Act::Write(None), 30, 40),

@@ -1,4 +1,5 @@
-//! While a watcher follows one owner, the timestamps of a key never go back. After the faults every watcher catches up.
+//! Checks that the timestamps of a key never decrease while a watcher follows one owner. After the faults, every
+//! watcher must catch up.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;

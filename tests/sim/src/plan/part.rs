@@ -1,4 +1,4 @@
-//! Which dice are whose.
+//! The ids of the random number generators, one for each part of the simulation.
 
 pub(crate) const PLAN: u64 = 1;
 pub(crate) const NET: u64 = 2;
@@ -28,5 +28,5 @@ pub(crate) const LISTS: u64 = 32;
 pub(crate) const WATCHERS: u64 = 33;
 pub(crate) const SESSIONS: u64 = 34;
 pub(crate) const ACCESS: u64 = 35;
-/// And one part per class of faults from here on.
+/// The id of the first fault class. The other classes follow.
 pub(crate) const FAULTS: u64 = 100;

@@ -1,4 +1,4 @@
-//! A set: each element is added once, and removed by clients that saw it, or wrote it themselves.
+//! Operations on a set CRDT. Each element is added once. Clients remove elements that they have read or added.
 
 use super::{Invented, Kind, Work};
 use crate::history::Saw;

@@ -1,4 +1,4 @@
-//! Batches of puts and deletes beside single requests.
+//! Batches of puts and deletes, mixed with single requests.
 
 use super::Work;
 use mks_logic::protocol::operation::{Item, Operation};

@@ -1,4 +1,4 @@
-//! Shopping carts: read, and write with the context of what was read. Some write without having looked.
+//! Shopping carts: clients read a key, and write it with the context of the read. Some writes have no context.
 
 use super::{Invented, Work};
 

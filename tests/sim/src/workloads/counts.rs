@@ -1,4 +1,4 @@
-//! A counter that names what it counted.
+//! Increments and reads of a counter CRDT, whose view lists the counted operations.
 
 use super::{Invented, Kind, Work};
 

@@ -1,4 +1,4 @@
-//! Puts, gets and many deletes: what is gone stays gone.
+//! Puts, gets and many deletes, to check that deleted values stay deleted.
 
 use super::Work;
 use mks_logic::protocol::operation::Operation;

@@ -1,17 +1,19 @@
-//! Keys that live for a moment: each is written and deleted a few times, from anywhere, and left alone until its
-//! tombstone is purged and somebody writes it again. So a copy that comes late finds nothing that would hold it back.
+//! Short-lived keys, to test tombstone GC.
+//!
+//! Each key is written and deleted a few times through any node. The key is then unused until its tombstone is purged.
+//! A late copy of an old write therefore meets no newer version that would hide a resurrection.
 
 use super::Work;
 use mks_logic::protocol::operation::Operation;
 
-/// Values that a key gets before it is the turn of the next one.
+/// The number of values that are written to a key before the workload moves to the next key.
 const VALUES: u64 = 3;
 
 pub(super) fn invent(work: &mut Work<'_>) -> Operation {
     let written = *work.serial;
     let values = if work.once { 1 } else { VALUES };
     let of = |value: u64| work.keys[(value / values) as usize % work.keys.len()].clone();
-    // The key of the last value that was written, and of the next one.
+    // The keys of the last written value and of the next value.
     let (last, next) = (of(written.saturating_sub(1)), of(written));
     match work.dice.below(100) {
         0..15 => Operation::Get { key: last },

@@ -1,4 +1,5 @@
-//! Puts and gets where every value stays. The first of several keys is deleted now and then, for good.
+//! Puts and gets in a keyspace whose owners merge all values. If there are several keys, the first key is sometimes
+//! deleted, which is permanent.
 
 use super::Work;
 use mks_logic::protocol::operation::Operation;

@@ -1,4 +1,4 @@
-//! What clients ask: a workload is one file with one function that invents an operation.
+//! Workloads generate the operations of clients. Each workload is a file with one function, `generate`.
 
 mod additions;
 mod batches;
@@ -18,70 +18,69 @@ use mks_logic::model::id::Key;
 use mks_logic::protocol::operation::Operation;
 use std::collections::BTreeMap;
 
-/// Which workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Puts and gets.
     Registers,
-    /// Deletes among them.
+    /// Puts, gets and deletes.
     Deletes,
-    /// Several keys at once.
+    /// Batches that write several keys.
     Batches,
-    /// Deletes of keys that are left alone until their tombstones are purged.
+    /// Deletes of keys that are then unused until their tombstones are purged.
     Graves,
-    /// Writes that settle the siblings that were read.
+    /// Writes that supersede the siblings that the client has read.
     Carts,
-    /// Chains of writes that know one another.
+    /// Chains of writes, each with the context of the previous write.
     Sets,
-    /// The same as carts, and readers get one value in the place of siblings.
+    /// The operations of `Carts`, with a resolver that merges siblings into one value on reads.
     Unions,
-    /// Puts of single values that owners join as soon as they meet.
+    /// Puts of single values, which owners merge on writes.
     Joins,
-    /// Operations on a counter.
+    /// Operations on a counter CRDT.
     Counts,
-    /// Operations on a set: each element is added once.
+    /// Operations on a set CRDT. Each element is added once.
     Additions,
 }
 
 impl Kind {
-    /// Those of keyspaces where the last write wins, but for graves: those have runs of their own.
+    /// The last-write-wins workloads, except `Tombstones`, which has its own plans.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
-    /// Those of causal keyspaces that keep siblings.
+    /// The workloads for causal keyspaces that keep siblings.
     pub const CAUSAL: &'static [Self] = &[Self::Carts, Self::Sets];
-    /// Those of keyspaces with a data type.
+    /// The workloads for keyspaces with a data type.
     pub const TYPED: &'static [Self] = &[Self::Counts, Self::Additions];
 
-    /// Whether its keyspace is causal, and keeps siblings.
+    /// Whether the workload's keyspace is causal and keeps siblings.
     #[must_use]
     pub const fn is_causal(self) -> bool {
         matches!(self, Self::Carts | Self::Sets | Self::Unions) || self.is_typed()
     }
 
-    /// Whether a resolver looks at values, and readers get one in the place of several.
+    /// Whether a resolver merges the values of siblings, so that a read returns one value.
     #[must_use]
     pub const fn is_merged(self) -> bool {
         matches!(self, Self::Unions) || self.is_joined()
     }
 
-    /// Whether owners ask it.
+    /// Whether owners merge values when they store a write.
     #[must_use]
     pub const fn is_joined(self) -> bool {
         matches!(self, Self::Joins)
     }
 
-    /// Whether its keyspace has a data type.
+    /// Whether the workload's keyspace has a data type.
     #[must_use]
     pub const fn is_typed(self) -> bool {
         matches!(self, Self::Counts | Self::Additions)
     }
 
-    /// A look at a key, as this workload's keyspace wants it.
+    /// Returns a read of `key`: a view for a data type, and otherwise a get.
     #[must_use]
     pub fn look(self, key: Key) -> Operation {
         if self.is_typed() { Operation::View { key, question: Bytes::new() } } else { Operation::Get { key } }
     }
 
-    /// A write of a new value, or an operation that adds it.
+    /// Returns a put of `value`, or the data type operation that adds `value`.
     #[must_use]
     pub fn write(self, key: Key, value: Bytes) -> Operation {
         match self {
@@ -91,14 +90,14 @@ impl Kind {
         }
     }
 
-    /// As people write it.
+    /// The name for `--workload`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Registers => "registers",
             Self::Deletes => "deletes",
             Self::Batches => "batches",
-            Self::Graves => "graves",
+            Self::Graves => "tombstones",
             Self::Carts => "carts",
             Self::Sets => "sets",
             Self::Unions => "unions",
@@ -108,7 +107,7 @@ impl Kind {
         }
     }
 
-    /// The next operation of some client.
+    /// Generates a client's next operation.
     pub fn invent(self, work: &mut Work<'_>) -> Invented {
         match self {
             Self::Registers => registers::invent(work).into(),
@@ -124,14 +123,13 @@ impl Kind {
     }
 }
 
-/// An operation, and what its client knows.
+/// A generated operation, with the causal context of its client.
 #[derive(Debug)]
 pub struct Invented {
-    /// What.
     pub operation: Operation,
-    /// Of a put or delete: what its writer has seen.
+    /// The context that a put or delete carries.
     pub context: Option<Context>,
-    /// The values in that, for each part of the operation; none: nothing.
+    /// The values that the client has seen, for each part of the operation. Empty if the client has seen no values.
     pub saw: Vec<Saw>,
 }
 
@@ -141,32 +139,30 @@ impl From<Operation> for Invented {
     }
 }
 
-/// What a client knows of a key.
+/// What a client has seen of a key.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// As it was told.
+    /// The context of the last reply.
     pub context: Option<Context>,
-    /// The values that it was shown with it, or wrote.
+    /// The values that the client read with `context`, or wrote.
     pub saw: Saw,
 }
 
-/// What a workload draws from.
+/// The inputs from which a workload generates an operation.
 #[derive(Debug)]
 pub struct Work<'a> {
-    /// The clients' dice.
     pub dice: &'a mut Dice,
-    /// All keys.
     pub keys: &'a [Key],
     /// The last value that was written.
     pub serial: &'a mut u64,
-    /// What the client knows, by the position of the key.
+    /// What the client has seen, by key index.
     pub known: &'a BTreeMap<usize, Known>,
-    /// Keys are deleted once rather than over and over.
+    /// Each key gets one value before it is deleted, instead of several values.
     pub once: bool,
 }
 
 impl Work<'_> {
-    /// Any key's position.
+    /// Picks the index of a random key.
     fn at(&mut self) -> usize {
         self.dice.below(self.keys.len() as u64) as usize
     }
@@ -175,7 +171,7 @@ impl Work<'_> {
         Operation::Get { key: self.keys[at].clone() }.into()
     }
 
-    /// A new value, in the place of what the client knows if it is `informed`.
+    /// Returns a put of a new value. If `informed`, the put supersedes the values that the client has seen.
     fn put(&mut self, at: usize, informed: bool) -> Invented {
         let operation = Operation::Put { key: self.keys[at].clone(), value: self.value() };
         self.known.get(&at).filter(|_| informed).map_or_else(
@@ -188,19 +184,19 @@ impl Work<'_> {
         )
     }
 
-    /// Removes what the client knows; who knows nothing looks.
+    /// Returns a delete of the values that the client has seen, or a get if the client has not seen the key.
     fn delete(&self, at: usize) -> Invented {
         let Some(known) = self.known.get(&at) else { return self.get(at) };
         let operation = Operation::Delete { key: self.keys[at].clone() };
         Invented { operation, context: known.context.clone(), saw: vec![known.saw.clone()] }
     }
 
-    /// Any key.
+    /// Picks a random key.
     pub fn key(&mut self) -> Key {
         self.keys[self.dice.below(self.keys.len() as u64) as usize].clone()
     }
 
-    /// A value that nobody wrote before.
+    /// Returns a value that no client has written before.
     pub fn value(&mut self) -> Bytes {
         *self.serial += 1;
         Bytes::copy_from_slice(&self.serial.to_be_bytes())

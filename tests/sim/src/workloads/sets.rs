@@ -1,4 +1,4 @@
-//! Sets: adds in chains, each with the context of the write before it, and several keys at once.
+//! Chains of puts, each with the context of the previous write, and batches over all keys.
 
 use super::{Invented, Work};
 use mks_logic::protocol::operation::{Item, Operation};
